@@ -123,7 +123,10 @@ class Spec(NamedTuple):
 
 @dataclass(eq=False)
 class Declaration:
-    """One User object from its creation to its deletion. `versions` are the specs that may be in effect; None is none."""
+    """One User object from its creation to its deletion.
+
+    `versions` are the specs that may be in effect; None means no spec.
+    """
 
     name: str
     uid: str
@@ -230,7 +233,7 @@ class AccessWorld:
         self.stop_broker()
         self.loop.close()
 
-    # -- what people do --
+    # -- user actions --
 
     def apply(self, name, spec):
         uid = self._put(USER, name, spec.manifest())
@@ -375,7 +378,7 @@ class AccessWorld:
         """Let time pass, and raise AssertionError if an invariant was violated."""
         self.loop.run_until_complete(asyncio.sleep(seconds))
         if self.operator is not None and self.operator.done():
-            self.stop_operator()  # raises what ended it, unless that was a planned crash
+            self.stop_operator()  # raises the operator's exception, unless the crash was planned
         self._check()
         assert not self._violations, self._violations[0]
 
@@ -411,7 +414,7 @@ class AccessWorld:
                 self.operator.cancel()
                 await asyncio.sleep(1.0)
 
-    # -- what the broker and the store say --
+    # -- queries of the broker and the store --
 
     def allows(self, username, operation, topic):
         connection = SimpleNamespace(

@@ -82,7 +82,7 @@ class Site:
 
 @contextlib.asynccontextmanager
 async def site(directory, bucket, *, source=None, **spec):
-    """Apply a Cluster and run its controller. At the end, everything but the bucket is lost without warning."""
+    """Apply a Cluster and run its controller. On exit, everything except the bucket is lost abruptly."""
     new = Site(directory, bucket, source)
     defaults = {
         "replicas": 1,

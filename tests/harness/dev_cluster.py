@@ -1,6 +1,4 @@
-"""`strandline dev` as a child process, for tests that kill brokers. Only processes of this tree are ever
-signalled.
-"""
+"""Runs `strandline dev` as a child process, for tests that kill brokers. Only its own descendants receive signals."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ _READY = re.compile(r"^ready bootstrap=(\S+)", re.MULTILINE)
 
 
 class DevClusterError(Exception):
-    """The cluster did not do what its contract says; the message holds the end of its output."""
+    """The cluster did not behave as documented. The message includes the last lines of its output."""
 
 
 class DevCluster:
@@ -66,7 +64,7 @@ class DevCluster:
         return self
 
     def start(self) -> None:
-        """Start the supervisor and wait until all brokers serve; also after `kill_supervisor`."""
+        """Start the supervisor and wait until all brokers are ready. This also works after `kill_supervisor`."""
         self._ready.clear()
         self.bootstrap = ""
         self._process = subprocess.Popen(
@@ -104,7 +102,7 @@ class DevCluster:
         self._ready.set()
 
     def tail(self) -> str:
-        """Return the end of what the supervisor and its brokers said."""
+        """Return the last lines of output from the supervisor and its brokers."""
         logs = [
             f"--- {path}\n" + path.read_text(errors="replace")[-3000:]
             for path in sorted(self.data_dir.glob("broker-*/broker.log"))
@@ -112,7 +110,7 @@ class DevCluster:
         return "".join(["--- dev\n", *self._output, *logs])
 
     def stop(self, *, kill: bool = False) -> int:
-        """Stop with SIGTERM and return the exit status; with `kill` give it only a short time."""
+        """Send SIGTERM and return the exit status. With `kill`, allow only a short grace period."""
         process = self._process
         if process is None:
             return 0
@@ -135,12 +133,12 @@ class DevCluster:
 
     @property
     def supervisor_pid(self) -> int | None:
-        """Process id of `strandline dev`, None while it is down."""
+        """The process id of `strandline dev`, or None while it is down."""
         process = self._process
         return process.pid if process is not None and process.poll() is None else None
 
     def kill_supervisor(self) -> None:
-        """End the supervisor with SIGKILL. The kernel sends its brokers SIGTERM; `start` begins the next life."""
+        """Kill the supervisor with SIGKILL. The kernel sends SIGTERM to its brokers, and `start` restarts the cluster."""
         process = self._process
         assert process is not None
         self._process = None
@@ -155,7 +153,7 @@ class DevCluster:
             process.stdout.close()
 
     def broker_pid(self, broker: int = 0) -> int | None:
-        """Return the process id of a broker that runs now, None while it is down."""
+        """Return the process id of a broker, or None while it is down."""
         pid = _read_pid(self.data_dir / f"broker-{broker}" / "pid")
         if pid is None or self._process is None or not is_descendant(pid, self._process.pid):
             return None
@@ -164,7 +162,7 @@ class DevCluster:
     def wait_for_broker(
         self, broker: int = 0, *, other_than: int | None = None, timeout_s: float = START_TIMEOUT_S
     ) -> int:
-        """Return the process id of a broker once it runs (as another process than `other_than`)."""
+        """Wait until a broker runs with a process id that differs from `other_than`, and return that id."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             pid = self.broker_pid(broker)
@@ -194,7 +192,7 @@ def _read_pid(path: Path) -> int | None:
 
 
 def is_descendant(pid: int, ancestor: int) -> bool:
-    """Say whether `pid` is a live (not yet reaped) process below `ancestor`."""
+    """Return whether `pid` is a descendant of `ancestor` that has not been reaped yet."""
     for _ in range(8):
         try:
             state, parent = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[:2]

@@ -99,7 +99,7 @@ async def coordinates(broker: Broker, count: int = PARTITIONS) -> None:
 
 
 async def coordinator(three: Trio, group: str = "g") -> Broker:
-    """Return the broker that coordinates a group, when it does."""
+    """Wait until a broker coordinates the group, and return that broker."""
     body = {"key": "", "key_type": 0, "coordinator_keys": [group]}
     async with three.client(three.brokers[0]) as client:
         await ask(client, ApiKey.FIND_COORDINATOR, body)

@@ -197,7 +197,7 @@ async def running(made: Cluster, **arguments: Any) -> AsyncIterator[Broker]:
 
 
 async def crash(broker: Broker) -> None:
-    """End a broker as `kill -9` does: it writes and sends nothing more."""
+    """Kill a broker as `kill -9` does, so that it writes and sends nothing more."""
     if isinstance(broker, SimulatedBroker):
         broker.process.kill()
         return

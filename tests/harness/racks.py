@@ -16,7 +16,7 @@ MIN_ISR_2 = {"min.insync.replicas": "2"}
 
 
 def in_racks(directory: Path, *, wait_max_ms: int = 500) -> contextlib.AbstractAsyncContextManager[Trio]:
-    """Three brokers in racks of their own; followers' fetches wait so long."""
+    """Three brokers in separate racks, with the given maximum wait for replica fetches."""
     return trio(
         directory,
         RACKS,
@@ -26,7 +26,7 @@ def in_racks(directory: Path, *, wait_max_ms: int = 500) -> contextlib.AbstractA
 
 
 async def leader_and_follower(three: Trio) -> tuple[Broker, Broker]:
-    """Return the leader, once all are in sync, and one of the others, once it copies."""
+    """Wait until all replicas are in sync, and return the leader and a follower that is fetching."""
     leader = await three.in_sync(3)
     near = next(broker for broker in three.brokers.values() if broker is not leader)
     await until(
@@ -36,7 +36,7 @@ async def leader_and_follower(three: Trio) -> tuple[Broker, Broker]:
 
 
 async def everywhere(three: Trio, count: int) -> None:
-    """Wait until every replica has so many records, and the leader knows it."""
+    """Wait until every replica has the given number of records and the leader has seen that."""
 
     def known() -> bool:
         leader = three.leader()

@@ -37,7 +37,7 @@ def values(partition: Any) -> list[tuple[int, bytes | None]]:
 
 
 class Client:
-    """One connection that speaks Kafka."""
+    """One connection that uses the Kafka protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -63,16 +63,16 @@ class Client:
         return body
 
     async def closed(self) -> bool:
-        """Say whether the broker closes this connection without another byte."""
+        """Return whether the broker closes this connection without sending another byte."""
         async with asyncio.timeout(TIMEOUT_S):
             return await self._reader.read(1) == b""
 
     def abort(self) -> None:
-        """Reset the connection, as a process does that dies with unread data."""
+        """Reset the connection, as happens when a process dies with unread data."""
         self._writer.transport.abort()
 
     async def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._writer.close()
         with contextlib.suppress(OSError):
             await self._writer.wait_closed()

@@ -154,7 +154,7 @@ class Site(in_process.Cluster):
             await reject_outsiders(store, name, (HOME, "test"), view.cluster, view.state, now_ms)
             await store.close()
 
-    # -- what people do --
+    # -- user actions --
 
     def put(self, kind, namespace, name, spec, **metadata):
         """Create an object or replace its spec. Raises ManifestError if the API server would reject it."""
@@ -206,7 +206,7 @@ class Site(in_process.Cluster):
         connection.principal = f"User:{username}"
         return client
 
-    # -- what the store and the broker show --
+    # -- queries of the store and the broker --
 
     def get(self, kind, namespace, name):
         with contextlib.suppress(NotFound):

@@ -24,15 +24,16 @@ def texts(start: int, end: int) -> list[bytes]:
 
 
 def stamped(number: int) -> bytes:
-    """Return a batch of one record, whose timestamp tells its number."""
+    """Return a batch of one record whose timestamp encodes its number."""
     record = Record(-1, FIRST_MS + number, None, texts(number, number + 1)[0], ())
     return bytes(build_batch([record]))
 
 
 async def write(three: Trio, start: int, end: int) -> None:
-    """Produce so many records, one batch each, with timestamps that rise from record to record.
+    """Produce records with increasing timestamps, one per batch.
 
-    Offsets are the numbers. A leader that gets a new epoch meanwhile is asked again for what it has not appended.
+    Each record's number is its offset. If the leader epoch changes meanwhile, the records that were not appended are
+    retried.
     """
     await until(lambda: three.leader() is not None)
     broker = three.leader()
@@ -80,7 +81,7 @@ def local_starts(three: Trio) -> list[int]:
 
 
 async def tiered(three: Trio, offset: int) -> Broker:
-    """Wait until all brokers have deleted what is below `offset`, and return the leader."""
+    """Wait until all brokers have deleted their local records below `offset`, and return the leader."""
     await until(lambda: len(local_starts(three)) == len(three.brokers) and min(local_starts(three)) >= offset)
     broker = three.leader()
     assert broker is not None
@@ -93,7 +94,7 @@ async def started(three: Trio, **config: str) -> None:
 
 
 class Away:
-    """Nothing gets through."""
+    """A fault plan that fails every request."""
 
     def draw(self, operation: str, key: str) -> Fault:
         return Fault(Kind.UNAVAILABLE)

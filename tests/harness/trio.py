@@ -24,7 +24,7 @@ TOPIC = "t"
 
 
 class Trio:
-    """Brokers by id, those that run now."""
+    """The running brokers by id."""
 
     def __init__(
         self, made: Cluster, token_file: Path, racks: Sequence[str], keys: Mapping[str, str]
@@ -38,7 +38,7 @@ class Trio:
     def prepare(
         self, broker_id: int, *, disk: Disk | None = None, store: ClusterStore | None = None, **keys: str
     ) -> Broker:
-        """Return a broker that is not started, with the settings of all and these."""
+        """Return a broker that is not started yet, with the shared settings and the given ones."""
         host = self.made.machines.host(broker_id)
         settings = {
             "listeners": f"PLAINTEXT://{host}:0,INTERNAL://{host}:0",
@@ -56,7 +56,7 @@ class Trio:
     async def start(
         self, broker_id: int, *, disk: Disk | None = None, store: ClusterStore | None = None, **keys: str
     ) -> Broker:
-        """Start a broker, for the first time or again on its data."""
+        """Start a broker, or restart it on its existing data."""
         broker = self.prepare(broker_id, disk=disk, store=store, **keys)
         await broker.start()
         self.brokers[broker_id] = broker
@@ -67,7 +67,7 @@ class Trio:
         await self.brokers.pop(broker_id).stop()
 
     async def crash(self, broker_id: int, *, seen: bool = True) -> None:
-        """End a broker as `kill -9` does; `seen`: whoever supervises processes tells the controller."""
+        """Kill a broker as `kill -9` does. With `seen`, the controller is notified of the exit, as by a supervisor."""
         await crash(self.brokers.pop(broker_id))
         if seen:
             self.made.controller.process_ended(broker_id)
@@ -87,7 +87,7 @@ class Trio:
         return max(led, key=lambda entry: entry[0])[1] if led else None
 
     def isr(self, index: int = 0) -> tuple[int, ...]:
-        """Return the ISR as the leader has it, in the order of the replicas; nobody without a leader."""
+        """Return the leader's ISR in replica order. It is empty if there is no leader."""
         broker = self.leader(index)
         partition = broker.replicas.find(TOPIC, index) if broker is not None else None
         if partition is None or partition.leadership is None:
@@ -103,7 +103,7 @@ class Trio:
 
     @contextlib.asynccontextmanager
     async def client(self, broker: Broker) -> AsyncIterator[Client]:
-        """A connection to a broker, closed in the end."""
+        """Return a connection to a broker. It is closed when the cluster stops."""
         client = await self.made.connect(broker)
         try:
             yield client
@@ -133,7 +133,7 @@ class Trio:
         return [value for _, value in values(row(answer))]
 
     def log_ends(self, index: int = 0) -> dict[int, int]:
-        """Return the log end on each broker that runs."""
+        """Return the log end offset on each running broker."""
         found = {broker_id: self.partition(broker_id, index) for broker_id in self.brokers}
         return {broker_id: p.log.end_offset for broker_id, p in found.items() if p is not None}
 
@@ -147,10 +147,10 @@ async def trio(
     bucket: ObjectStore | None = None,
     **keys: str,
 ) -> AsyncIterator[Trio]:
-    """Three running brokers, each in its rack if there are any, and a controller; what runs in the end is crashed.
+    """Yield a controller and three running brokers, optionally in racks. Brokers that still run on exit are killed.
 
-    `rebalance`: leaderships return to preferred replicas by themselves, which most tests could not foresee. `bucket`:
-    where all of them put sealed segments.
+    `rebalance` enables automatic preferred leader elections, which would disturb most tests. `bucket` is the object store
+    to which all brokers upload sealed segments.
     """
     token = directory / "token"
     token.write_text("0123456789abcdef" * 4)
@@ -167,7 +167,7 @@ async def trio(
 
 
 async def ask(three: Trio, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
-    """Send one request to some broker that runs."""
+    """Send one request to any running broker."""
     client = await three.made.connect(next(iter(three.brokers.values())))
     try:
         return await client.ask(key, version, body)
@@ -192,7 +192,7 @@ _SET = 0
 
 
 async def limit(three: Trio, direction: str, rate: int) -> None:
-    """Set the rate as `kafka-configs` does, and wait until every broker that runs knows it."""
+    """Set the throttle rate as `kafka-configs` does, and wait until every running broker has applied it."""
     name = f"{direction}.replication.throttled.rate"
     config = {"name": name, "config_operation": _SET, "value": str(rate)}
     resource = {"resource_type": _BROKER_CONFIG, "resource_name": "", "configs": [config]}

@@ -35,7 +35,7 @@ class Connection:
 
 
 class Bench:
-    """A broker that leads the compacted topic `t` of two partitions, and one client of it."""
+    """A broker that leads both partitions of the compacted topic `t`, and one client."""
 
     def __init__(self, config: LogConfig | None = None, gate: Any = None, access: Any = None) -> None:
         self.clock = ManualClock(wall_ms=NOW_MS)
@@ -68,7 +68,7 @@ class Bench:
     def send(
         self, *batches: bytes, acks: int = -1, version: int = VERSION, transactional_id: str | None = None
     ) -> Pending | None:
-        """Produce one batch to each partition, from 0 on."""
+        """Produce one batch to each partition, starting with partition 0."""
         rows = [{"index": index, "records": bytes(batch)} for index, batch in enumerate(batches)]
         body = {
             "transactional_id": transactional_id,
@@ -79,11 +79,11 @@ class Bench:
         frame = memoryview(bytearray(cold.encode_request(ApiKey.PRODUCE, version, 1, "c", body)))[4:]
         pending = self.handler.handle(cast("Any", self.connection), decode_request_header(frame), frame)
         self.handler.end_of_burst()
-        frame[:] = bytes(len(frame))  # as the next request would overwrite it
+        frame[:] = bytes(len(frame))  # the next request would overwrite the buffer too
         return pending
 
     async def answer(self, pending: Pending | None) -> list[Any]:
-        """Return the rows of the answer."""
+        """Return the partition rows of the response."""
         assert pending is not None
         while not pending.done:
             await asyncio.sleep(0.001)

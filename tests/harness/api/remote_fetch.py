@@ -35,14 +35,14 @@ LOCAL_START = 3
 
 
 class Loop(ManualLoop):
-    """Virtual timers, real tasks."""
+    """An event loop with virtual timers and real tasks."""
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return asyncio.get_running_loop().create_task(work)
 
 
 class Remote:
-    """A bucket that answers when the test says so; it holds everything below 5."""
+    """A fake bucket that holds the offsets below 5. The test decides when a read completes."""
 
     end_offset = 5
 
@@ -78,11 +78,11 @@ class Waiter:
     waits_below_min_isr = False
 
     def partition_done(self, row: ProduceResult) -> None:
-        """Take the answer."""
+        """Accept the result of an append."""
 
 
 class Broker:
-    """Partition 0 has only [3, 5) here, the rest in the bucket; partition 1 is not tiered."""
+    """A broker whose partition 0 has offsets [3, 5) locally and the rest in the bucket. Partition 1 is not tiered."""
 
     def __init__(self) -> None:
         self.clock = ManualClock(wall_ms=NOW_MS)
@@ -135,7 +135,7 @@ class Connection:
 
 
 class Consumer:
-    """One connection; `rows` are those of the last answer, None while there is none."""
+    """One consumer connection. `rows` holds the rows of the last response, or None while the fetch is pending."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker

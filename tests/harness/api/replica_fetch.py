@@ -54,7 +54,7 @@ class Timer:
 
 
 class ManualLoop:
-    """An event loop whose time is a clock's."""
+    """An event loop that reads its time from a manual clock."""
 
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
@@ -76,7 +76,7 @@ class ManualLoop:
         return self.call_at(self.time() + delay, call, *arguments)
 
     def turn(self, seconds: float = 0.0) -> None:
-        """Let what is due happen, then time pass, then what is due by then."""
+        """Run the callbacks that are due, advance the clock, and run those that have become due."""
         self._run_soon()
         self._clock.advance(seconds)
         while timer := next((timer for timer in self.timers if timer.at <= self.time() + 1e-9), None):
@@ -93,7 +93,7 @@ class ManualLoop:
 
 
 class Replicas:
-    """Stands for the replica manager of the leader."""
+    """A fake of the leader's replica manager."""
 
     def __init__(self) -> None:
         self.partitions: dict[int, Partition] = {}
@@ -115,7 +115,7 @@ class Replicas:
 
 
 class Limit:
-    """Holds everything back for `waits_s`."""
+    """A throttle that delays everything by `waits_s`."""
 
     waits_s = 0.0
 
@@ -126,11 +126,11 @@ class Limit:
         return usual
 
     def count_bytes(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
-        """Take note."""
+        """Do nothing, because this throttle keeps no statistics."""
 
 
 class Leader:
-    """Broker 0 leading `count` partitions, of which broker 1 copies all; `in_sync`: it is in their ISRs."""
+    """Broker 0, which leads `count` partitions. Broker 1 replicates all of them, and is in their ISRs if `in_sync`."""
 
     def __init__(
         self,
@@ -182,7 +182,7 @@ class Waiter:
     waits_below_min_isr = False
 
     def partition_done(self, row: ProduceResult) -> None:
-        """Take the answer."""
+        """Accept the result of an append."""
 
 
 class Connection:
@@ -190,7 +190,7 @@ class Connection:
 
 
 class Follower:
-    """Broker 1 on one connection; `fetch` sends what changed, `rows` are those of the last answer."""
+    """Broker 1 on one connection. `fetch` sends incremental requests, and `rows` holds the rows of the last response."""
 
     def __init__(self, leader: Leader) -> None:
         self.leader = leader
@@ -202,7 +202,7 @@ class Follower:
         self.waiting: Pending | None = None
 
     def fetch(self, *, forgotten: tuple[int, ...] = (), max_bytes: int = 1 << 20) -> None:
-        """Send a fetch; `rows` is None until it is answered."""
+        """Send a fetch. `rows` is None until the response arrives."""
         assert self.waiting is None
         session_id, epoch = self.session
         entries = [
@@ -227,7 +227,7 @@ class Follower:
             self._take(answer)
 
     def turn(self, seconds: float = 0.0) -> dict[int, FetchedPartition] | None:
-        """Let the leader work; return the rows of the answer, None while there is none."""
+        """Let the leader run. Return the rows of the response, or None while the fetch is pending."""
         self.leader.loop.turn(seconds)
         if self.waiting is not None and self.waiting.done:
             waiting, self.waiting = self.waiting, None
@@ -251,7 +251,7 @@ class Follower:
             self.changed = set(self.ends)
 
     def settle(self) -> None:
-        """Fetch until there is nothing new, and leave a fetch waiting."""
+        """Fetch until the follower has caught up, and leave one fetch pending."""
         for _ in range(10):
             if self.waiting is None:
                 self.fetch()

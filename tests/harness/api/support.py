@@ -1,4 +1,7 @@
-"""A broker without sockets and files: a real view over a real store, a small controller, scripted partitions."""
+"""A broker without sockets or files, for handler tests.
+
+The metadata view and the store are real. The controller is a minimal fake, and the test scripts the partitions.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ class FakeListener:
 
 
 class FakeConnection:
-    """The attributes of a connection that handlers look at."""
+    """The attributes of a connection that handlers read."""
 
     def __init__(self, listener: str = CLIENTS, principal: str = "User:ANONYMOUS") -> None:
         self.listener = FakeListener(listener)
@@ -79,7 +82,7 @@ class FakeConnection:
 
 @dataclasses.dataclass
 class FakePartition:
-    """A partition handle whose answers are set by the test."""
+    """A partition handle whose results are set by the test."""
 
     leader_epoch: int = 3
     leader_epoch_start_offset: int = 0
@@ -175,7 +178,7 @@ class FakeBroker:
     async def call(
         self, key: ApiKey, version: int, body: Mapping[str, Any], connection: FakeConnection | None = None
     ) -> Any:
-        """Send a request through the codec, its handler, and the codec again; return the decoded answer."""
+        """Pass a request through the codec and its handler, and return the decoded response."""
         frame = memoryview(cold.encode_request(key, version, 7, "tester", body))[4:]
         header = decode_request_header(frame)
         decoded = cold.decode_request(key, version, frame, header.body_offset)
@@ -199,7 +202,7 @@ def call_frame(
     connection: FakeConnection | None = None,
     correlation_id: int = 9,
 ) -> Any:
-    """Send a request to a handler that takes frames; return the decoded answer."""
+    """Send a request to a handler that parses raw frames, and return the decoded response."""
     frame = memoryview(cold.encode_request(key, version, correlation_id, "tester", body))[4:]
     origin: Any = connection or FakeConnection()
     response = handler.handle(origin, decode_request_header(frame), frame)
@@ -257,7 +260,7 @@ def led(
 
 
 class Controller:
-    """What the operator does for a Topic, in a few lines: make its PartitionSet, change it, hide it at deletion."""
+    """A minimal controller that creates and updates a Topic's PartitionSet, and hides it when the Topic is deleted."""
 
     def __init__(self, store: ClusterStore) -> None:
         self.store = store

@@ -1,7 +1,7 @@
-"""A small API server over HTTP: the semantics of `SqliteStore`, the protocol of Kubernetes.
+"""A small HTTP API server with the semantics of `SqliteStore` and the protocol of Kubernetes.
 
-It shows that the Kubernetes client maps the one to the other, and lets tests break the protocol where a real server
-cannot be made to. That the protocol is this one is shown by the same contract on a real server (`tests/kubernetes`).
+It tests how the Kubernetes client maps that protocol to the store contract, and it can inject protocol errors that a real
+server cannot be made to produce. `tests/kubernetes` runs the same contract against a real API server.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse | None]]
 
 
 def status(code: int, reason: str, message: str, **details: Any) -> web.Response:
-    """Return an error as an API server words it."""
+    """Return an error in the format of an API server."""
     body = {
         "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": message,
         "details": details,
@@ -36,10 +36,10 @@ def status(code: int, reason: str, message: str, **details: Any) -> web.Response
 
 
 class FakeApiServer:
-    """`async with FakeApiServer() as server:` and clients of `server.url`.
+    """Use it as `async with FakeApiServer() as server:`, and connect clients to `server.url`.
 
-    `interceptors`: each takes one request and answers it, or returns None to let it through. `tokens`: if any, what
-    requests must bring one of.
+    Each of `interceptors` receives one request and returns a response, or None to let the request through. If `tokens` is
+    not empty, every request must carry one of them.
     """
 
     def __init__(self, *, history: int = 1_000) -> None:
@@ -138,7 +138,7 @@ class FakeApiServer:
             try:
                 apply_operations(kind, current, operations)
             except (Conflict, Invalid):
-                # Without a cause, whether a test did not hold or a path is not there.
+                # The error does not reveal whether a `test` operation failed or a path is missing.
                 return status(
                     422, "Invalid", "the server rejected our request due to an error in our request"
                 )
@@ -189,7 +189,7 @@ class FakeApiServer:
         return all(key in labels and (not equals or labels[key] == value) for key, equals, value in wanted)
 
     def forget_continuations(self) -> None:
-        """Let every list that has begun expire."""
+        """Expire the continue tokens of all lists in progress."""
         self._snapshots.clear()
 
     async def _watch(self, request: web.Request) -> web.StreamResponse:

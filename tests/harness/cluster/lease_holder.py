@@ -19,7 +19,7 @@ NAME = "dev-broker-1"
 
 
 class Broker:
-    """A keeper with its callback and a clock that always moves."""
+    """A lease keeper with its callback and a clock that always advances."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""What every cluster store must do: one suite for all implementations.
+"""The contract of a cluster store, as one test suite for all implementations.
 
-A subclass names the store (`open_store`); pytest collects the subclass. Tests use a store only through its
-contract, so an implementation over a network passes the same text.
+A subclass implements `open_store`, and pytest collects the subclass. The tests use only the store's public interface, so
+they also apply to an implementation that works over a network.
 """
 
 from __future__ import annotations
@@ -91,14 +91,13 @@ async def put(store: ClusterStore, obj: Object, *operations: dict[str, Any], tes
 
 
 class StoreContract:
-    """Subclass it as `Test...`."""
+    """The contract tests. Give the subclass a name that starts with `Test`."""
 
-    # How many events per kind the store of `open_store(place, history=...)` keeps at least; None: cannot be
-    # set.
+    # The minimum number of events per kind that `open_store(place, history=...)` retains. None if it is not configurable.
     history: int | None = None
 
     async def open_store(self, place: Path, *, small_history: bool = False) -> ClusterStore:
-        """Return a client of the store at `place`; several calls give several clients of the same store."""
+        """Return a new client of the store at `place`. Clients of the same `place` share one store."""
         raise AssertionError("the subclass opens the store")
 
     # -- create, get, list --
@@ -621,12 +620,12 @@ class StoreContract:
                 obj = await put(store, obj, replace("/spec/partitions", count))
             with pytest.raises(Gone):
                 await collect(store.watch(TOPIC, old), 1)
-            # Changes of one kind do not cost another kind its history.
+            # Changes to one kind do not evict the history of another kind.
             watching = asyncio.create_task(collect(store.watch(CLUSTER_STATE, state_version), 1))
             state = await store.get(CLUSTER_STATE, "dev")
             await put(store, state, replace("/spec/nextProducerIdBlock", 1))
             assert names(await watching) == [("MODIFIED", "dev")]
-            # Nor is what was just listed ever gone.
+            # The version of a fresh list has never expired.
             objects, version = await store.list(TOPIC)
             await put(store, objects[0], replace("/spec/partitions", 1000))
             assert names(await collect(store.watch(TOPIC, version), 1)) == [("MODIFIED", "a")]

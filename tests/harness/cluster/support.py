@@ -1,4 +1,4 @@
-"""Shared by the tests of the cluster contract."""
+"""Helpers for the tests of the cluster contract."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TOPIC_ID = UUID("00000000-0000-4000-8000-0000000000aa")
 
 
 def run(coroutine: Coroutine[Any, Any, T], *, timeout_s: float = 30.0) -> T:
-    """Run a test's coroutine; a hang is a failure."""
+    """Run a test's coroutine, and fail if it hangs."""
 
     async def limited() -> T:
         async with asyncio.timeout(timeout_s):
@@ -56,7 +56,7 @@ def refs(*broker_ids: int) -> tuple[ReplicaRef, ...]:
 
 
 def partition(*replicas: int, **fields: Any) -> PartitionState:
-    """Return a partition led by its first replica, all in sync, at epochs that are not 0."""
+    """Return a partition that its first replica leads, with all replicas in sync and nonzero epochs."""
     defaults: dict[str, Any] = {
         "isr": refs(*replicas),
         "leader": replicas[0],

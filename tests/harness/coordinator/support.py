@@ -1,4 +1,4 @@
-"""Shared by the tests of coordinators: a loop whose time stands still, a scripted shard, a led partition on a real log."""
+"""Helpers for coordinator tests: a loop with a manual clock, a scripted shard, and a leader partition on a real log."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class FakeHandle:
-    """What `call_at` returns."""
+    """The timer handle that `call_at` returns."""
 
     def __init__(self, at: float) -> None:
         self.at = at
@@ -43,7 +43,7 @@ class FakeHandle:
 
 
 class FakeLoop:
-    """As much of an event loop as timers need; `advance` lets its time pass."""
+    """The timer interface of an event loop. `advance` moves its clock."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -71,7 +71,7 @@ class FakeLoop:
 
 
 class FakeTicket:
-    """Somebody who waits; remembers every answer."""
+    """A waiting request that records every response it receives."""
 
     def __init__(self, name: str = "") -> None:
         self.name = name
@@ -85,7 +85,7 @@ class FakeTicket:
 
 
 class FakeShard:
-    """A shard that keeps what it is told, and asks for what the test says."""
+    """A shard that records its inputs and returns the effects that the test scripts."""
 
     def __init__(self) -> None:
         self.replayed: list[tuple[bytes, bytes | None, int]] = []
@@ -132,7 +132,7 @@ class FakeShard:
 
 
 class Replicas:
-    """The part of a replica manager that the runtime looks at."""
+    """The part of a replica manager that the coordinator runtime reads."""
 
     def __init__(self) -> None:
         self.by_key: dict[str | bytes, TopicReplicas] = {}
@@ -142,12 +142,12 @@ Lacking: TypeAlias = "Callable[[Slot[FakeShard]], Awaitable[Iterable[tuple[bytes
 
 
 class Bench:
-    """A runtime over partition 0 of the internal topic, whose syncs are made by the test."""
+    """A coordinator runtime on partition 0 of the internal topic. The test decides when the log is synced."""
 
     def __init__(
         self, directory: Path, *, disk: LocalDisk | None = None, lacking: Lacking | None = None
     ) -> None:
-        """`lacking`: what the bucket has for the shard, where there is one."""
+        """`lacking` is the shard's data in the bucket, if there is a bucket."""
         self.disk = disk if disk is not None else LocalDisk(directory)
         self.clock = ManualClock(wall_ms=NOW_MS)
         self.log = Log.open(self.disk, f"{TOPIC}-0", LogConfig(), now_ms=NOW_MS, clean=False)
@@ -199,7 +199,7 @@ class Bench:
         self.runtime.reconcile()
 
     def lead_recovering(self, epoch: int, *, min_isr: int = 1) -> None:
-        """Become the leader in `epoch` of a partition that is recovering, or learn of another minimum."""
+        """Become the leader of a recovering partition in `epoch`, or apply a changed minimum ISR size."""
         state = state_of((0, 1), epoch=epoch, recovering=True)
         self.partition.lead(ReplicaRef(0, 1), state, min_isr, 0.0, recovery=Recovery.OFFSETS)
         self.runtime.reconcile()
@@ -209,7 +209,7 @@ class Bench:
         self.runtime.reconcile()
 
     def sync(self) -> None:
-        """Do what the flusher does."""
+        """Sync the log, as the flusher does."""
         work = self.log.begin_sync()
         if work is None:
             return
@@ -222,7 +222,7 @@ class Bench:
     def fill(
         self, count: int, *, batch_size: int = 100, key: bytes = b"k", compact_keys: bool = False
     ) -> None:
-        """Write records as an earlier leader did."""
+        """Write records as if an earlier leader had written them."""
         for first in range(0, count, batch_size):
             size = min(batch_size, count - first)
             records = [
@@ -240,12 +240,12 @@ class Bench:
                 await asyncio.sleep(0.001)
 
     async def settle(self) -> None:
-        """Let everything happen that is due."""
+        """Run all callbacks that are due."""
         for _ in range(4):
             await asyncio.sleep(0)
 
     def write(self, ticket: FakeTicket, token: object = "token", *records: bytes) -> None:
-        """Have the shard append records, and answer `ticket` when they are committed."""
+        """Make the shard append records, and respond to `ticket` when they are committed."""
         effects = Effects(
             records=[(record, b"v") for record in records or (b"k",)],
             committed=[(ticket, {"done": token})],

@@ -1,4 +1,4 @@
-"""Bucket objects as tests write and check them, in one go: brokers encode snapshots in slices, and read by chunks."""
+"""Writes and verifies whole bucket objects in one call. Brokers encode snapshots in slices and read segments in chunks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ async def write_offsets(store: ObjectStore, keys: PartitionKeys, snapshot: Offse
 
 
 def verify_segment(content: Source) -> Tail:
-    """Check every byte of an object; blocks. Returns its tail. Raises FormatError, SourceFailed."""
+    """Verify every byte of an object and return its tail. Blocks, and raises FormatError or SourceFailed."""
     if content.size < FOOTER_BYTES:
         raise FormatError(f"{content.size} bytes are no segment object")
     end = read_exactly(content, content.size - FOOTER_BYTES, FOOTER_BYTES)

@@ -1,10 +1,11 @@
-"""An object store that fails as real ones do, around any other: for tests and the simulator.
+"""Wraps an object store and injects the failures of a real one, for tests and the simulator.
 
-What it can do is what the seam allows (object_store.py), no more: refuse work for a while, take its time, do it and lose
-the answer, do it twice, and do a put or delete long after it said that it could not, even after the sender died.
+It injects only what the contract in object_store.py allows. A request can be rejected, delayed, executed twice, or executed
+with its response lost. A put or delete can also take effect long after it reported a failure, even after the sender has
+died.
 
-Work that lands late belongs to the bucket: it runs in an empty context, so that the end of a simulated process does not
-take it along, and with the content as it was when it was sent.
+A late write belongs to the bucket. It runs in an empty context, so that it survives the simulated process that sent it, and
+it stores the content as it was when it was sent.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ T = TypeVar("T")
 
 
 class Kind(Enum):
-    """What happens to a request."""
+    """The ways in which a request can fail."""
 
     UNAVAILABLE = "nothing is done, and that is all one hears"
     SLOW_DOWN = "nothing is done; come back after `delay_s`"
@@ -48,22 +49,22 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault; `delay_s` in seconds."""
+    """One fault and its delay."""
 
     kind: Kind
     delay_s: float = 0.0
 
 
 class FaultPlan(Protocol):
-    """Decides over every request."""
+    """Chooses the fault for each request."""
 
     def draw(self, operation: str, key: str) -> Fault | None:
-        """Return what befalls a request (put, get, head, list, copy, delete), None for nothing."""
+        """Return the fault for a request (put, get, head, list, copy or delete), or None for no fault."""
         ...
 
 
 class ScriptedFaults:
-    """One fault after the other for the operations named, then none. `None` lets a request pass."""
+    """Applies a list of faults in order to the given operations. A `None` entry lets one request pass."""
 
     def __init__(self, faults: Iterable[Fault | None], *, operations: Iterable[str] = ("put", "get")) -> None:
         self._faults = iter(faults)
@@ -75,7 +76,7 @@ class ScriptedFaults:
 
 
 class RandomFaults:
-    """Faults by chance: `rates` gives each kind its share of the requests. `longest_delay_s` bounds the delays drawn."""
+    """Draws faults at random. `rates` is the probability of each kind, and `longest_delay_s` limits the delays."""
 
     def __init__(
         self, rng: random.Random, rates: Mapping[Kind, float], *, longest_delay_s: float = 30.0
@@ -96,7 +97,7 @@ class RandomFaults:
 
 
 class FaultyStore:
-    """See `ObjectStore`. `plan` may be replaced at any time; None is a healthy store."""
+    """See `ObjectStore`. `plan` may be replaced at any time, and None disables faults."""
 
     def __init__(self, store: ObjectStore, plan: FaultPlan | None = None) -> None:
         self._store = store
@@ -126,7 +127,7 @@ class FaultyStore:
         return await self._suffer(self._draw("head", key), "head", key, lambda: self._store.head(key))
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
-        """See `ObjectStore.list`. A list may fail in its middle."""
+        """See `ObjectStore.list`. A listing may fail partway through."""
         fault = self._draw("list", prefix)
         if fault is None:
             async for info in self._store.list(prefix, after=after):
@@ -163,14 +164,14 @@ class FaultyStore:
         )
 
     async def close(self) -> None:
-        """See `ObjectStore.close`. Nothing lands after it."""
+        """See `ObjectStore.close`. No late write takes effect afterwards."""
         for task in self._landing:
             task.cancel()
         await asyncio.gather(*self._landing, return_exceptions=True)
         await self._store.close()
 
     async def landed(self) -> None:
-        """Wait until nothing is on its way any more."""
+        """Wait until no late write is in flight."""
         while self._landing:
             await asyncio.wait(self._landing)
 

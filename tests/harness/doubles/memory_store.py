@@ -16,7 +16,7 @@ from strandline_tiered.object_store import (
 
 
 class MemoryStore:
-    """See `ObjectStore`. `objects` may be looked at and tampered with by tests."""
+    """See `ObjectStore`. Tests may inspect and modify `objects`."""
 
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}

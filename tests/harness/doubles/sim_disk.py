@@ -1,27 +1,23 @@
-"""A disk in memory that forgets at a power failure exactly what `seams.disk` does not promise.
+"""An in-memory disk that loses, on power failure, exactly the data that `seams.disk` does not promise to keep.
 
-The log runs on it unchanged. A test takes the power away with `crash`, kills only the process with `kill`, makes single
-operations fail with `fail_next`, fills the disk with `capacity`, and stops the machine at any single step through
-`on_operation`.
+The log runs on it unchanged. A test can cut the power with `crash`, kill only the process with `kill`, fail single
+operations with `fail_next`, fill the disk through `capacity`, and stop the machine at any step through `on_operation`.
 
-How a crash is drawn (every choice from the caller's `rng`, so a seed replays it):
+A crash follows these rules. Every choice comes from the caller's `rng`, so a seed replays the crash.
 
-- of the writes and truncations of a file since its last successful `datasync` a prefix survives, cut at any
-  byte; with `torn` every 512-byte sector of them is on its own kept or lost, and a new one also zeroed or filled with
-  garbage. One that is written over holds the old bytes or the new ones: disks write a sector whole;
-- of the creations, renames and removals since the last `sync_dir` of their directory any subset survives.
-  One rename is atomic: its file never loses both names;
-- a file is as lost as the directory above it: neither the file's sync nor that of its directory makes the
-  name of the directory itself durable;
-- now and then nothing or everything unsynced survives, which random subsets would hardly ever show.
+- A prefix of a file's writes and truncations since its last successful `datasync` survives, cut at any byte. With `torn`,
+  each 512-byte sector is kept or lost independently, and a new sector may also hold zeros or garbage. An overwritten sector
+  holds either the old or the new bytes, because disks write sectors atomically.
+- Any subset of the creations, renames and removals since the last `sync_dir` of their directory survives. A rename is
+  atomic, so a file never loses both names.
+- A file is lost if its directory is lost. Syncing the file or the directory does not make the directory's own name durable.
+- Sometimes all or none of the unsynced changes survive, because random subsets would rarely produce these cases.
 
-A failed `datasync` drops what it was to write, as Linux does: the data stays readable, later syncs succeed,
-and the next crash loses it.
+A failed `datasync` drops the pending writes, as Linux does. The data stays readable and later syncs succeed, but the next
+crash loses it.
 
-What `SimDisk` is made of: contents and names, each as programs see it and as it is on the platter.
-
-Only `sim_disk` uses this. The difference between the two versions is a list of changes in the order they
-were made: a sync applies its part of the list to the platter, a crash applies a random part (`Survival`).
+File contents and names each have a visible and a durable version, which differ by an ordered list of changes. A sync
+applies its part of that list to the durable version, and a crash applies a random part (see `Survival`).
 """
 
 from __future__ import annotations
@@ -42,7 +38,7 @@ SECTOR_BYTES = 512
 
 
 class _Fate(Enum):
-    """What becomes of everything that was not synced in one file or in the name space."""
+    """What a crash does to the unsynced changes of one file or of the namespace."""
 
     LOST = "lost"
     KEPT = "kept"
@@ -51,7 +47,7 @@ class _Fate(Enum):
 
 
 class Survival:
-    """The dice of one crash."""
+    """The random choices of one crash."""
 
     __slots__ = ("rng", "torn")
 
@@ -60,17 +56,17 @@ class Survival:
         self.torn = torn
 
     def file_fate(self) -> _Fate:
-        """Draw for one file."""
+        """Draw the outcome for one file."""
         some = _Fate.SUBSET if self.torn else _Fate.PREFIX
         return self.rng.choice((_Fate.LOST, _Fate.KEPT, some, some, some))
 
     def names_fate(self) -> _Fate:
-        """Draw for all names."""
+        """Draw the outcome for the namespace."""
         return self.rng.choice((_Fate.LOST, _Fate.KEPT, _Fate.PREFIX, _Fate.SUBSET, _Fate.SUBSET))
 
 
 class Inode:
-    """A file: `data` is what programs read, `durable` the platter, `pending` the way between.
+    """A file. `data` is the visible content, `durable` is the synced content, and `pending` lists the changes between them.
 
     A pending change is (offset, bytes) for a write and (length, None) for a truncation.
     """
@@ -83,13 +79,13 @@ class Inode:
         self.pending: list[tuple[int, bytes | None]] = []
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write, with zeros for a gap."""
+        """Write at an offset, and fill any gap with zeros."""
         if data:
             _apply(self.data, offset, data)
             self.pending.append((offset, data))
 
     def truncate(self, length: int) -> None:
-        """Cut or extend with zeros."""
+        """Truncate the file, or extend it with zeros."""
         if length != len(self.data):
             _apply(self.data, length, None)
             self.pending.append((length, None))
@@ -101,7 +97,7 @@ class Inode:
             _apply(self.durable, offset, data)
 
     def forget_pending(self) -> None:
-        """Drop the changes as a failed fsync does: still readable, never written."""
+        """Drop the pending changes, as a failed fsync does. They stay readable but never become durable."""
         self.pending = []
 
     def pending_bytes(self) -> int:
@@ -133,7 +129,7 @@ class Inode:
 
 
 class Directory:
-    """A directory: `entries` is what programs see, `durable` what is on the platter."""
+    """A directory. `entries` holds the visible names, and `durable` holds the synced names."""
 
     __slots__ = ("durable", "entries")
 
@@ -146,7 +142,7 @@ Effect = tuple[Directory, str, "Directory | Inode | None"]
 
 
 class Journal:
-    """The name changes that are not durable, oldest first. The effects of one change survive together."""
+    """The name changes that are not yet durable, oldest first. Each change survives a crash entirely or not at all."""
 
     __slots__ = ("changes",)
 
@@ -160,7 +156,7 @@ class Journal:
         self.changes.append(effects)
 
     def settle(self, directory: Directory) -> None:
-        """Make the names in `directory` durable; for files moved out of it also those where they went."""
+        """Make the names in `directory` durable, including the new names of files that were moved out of it."""
         kept: list[tuple[Effect, ...]] = []
         moved_to: list[Directory] = []
         for effects in self.changes:
@@ -202,7 +198,7 @@ def _rebuild(
     survival: Survival,
     done: dict[Directory | Inode, Directory | Inode],
 ) -> Directory:
-    """Copy a tree; a file that kept both names of a half-done move stays one file."""
+    """Copy a tree. If a file kept both names of an incomplete move, both names refer to one copy."""
     copy = Directory()
     done[directory] = copy
     for name, node in sorted(tables.get(directory, directory.durable).items()):
@@ -225,7 +221,7 @@ def _assign(table: dict[str, Directory | Inode], name: str, node: Directory | In
 
 
 def _apply(image: bytearray, offset: int, data: bytes | None) -> None:
-    """Apply one change: write `data` at `offset`, or cut to `offset` bytes."""
+    """Apply one change: write `data` at `offset`, or truncate to `offset` bytes."""
     if offset > len(image):
         image.extend(bytes(offset - len(image)))
     if data is None:
@@ -235,9 +231,9 @@ def _apply(image: bytearray, offset: int, data: bytes | None) -> None:
 
 
 def _tear(image: bytearray, offset: int, data: bytes, rng: random.Random, durable_bytes: int) -> None:
-    """Write each sector of `data` with its own fate; other bytes of the same sector stay intact.
+    """Write `data` with an independent outcome for each sector. Other bytes in the same sector stay intact.
 
-    The platter has the first `durable_bytes` of the file: what is written over them is never damaged.
+    The first `durable_bytes` of the file are already durable, and overwriting them never produces garbage.
     """
     position = 0
     while position < len(data):
@@ -256,7 +252,8 @@ def _tear(image: bytearray, offset: int, data: bytes, rng: random.Random, durabl
 
 
 DEFAULT_CAPACITY_BYTES = 1 << 40
-# The operations that `on_operation` sees. A crash before a read is the same as one before the next of these.
+# The operations that `on_operation` sees. Reads are omitted, because a crash before a read is equivalent to a crash before
+# the next mutation.
 MUTATIONS = frozenset(
     {
         "append",
@@ -280,7 +277,7 @@ class BlockedEventLoopError(AssertionError):
 
 
 class PowerLoss(BaseException):
-    """The machine is off. Not an `Exception`, so that no handler of the code under test survives it."""
+    """The machine has lost power. This is not an `Exception`, so the code under test does not catch it."""
 
 
 @dataclass(slots=True)
@@ -295,8 +292,8 @@ class _Fault:
 class SimFile:
     """An open file of a `SimDisk`; see `disk.File`.
 
-    Like a local file it knows the end of the file from its own doings only: a second one that appends to the
-    same path overwrites, here as there.
+    Like a local file, a handle tracks the end of the file from its own writes only. Two handles that append to the same
+    path therefore overwrite each other.
     """
 
     __slots__ = ("_closed", "_disk", "_inode", "_size", "path")
@@ -315,7 +312,7 @@ class SimFile:
         return self._inode
 
     def fileno(self) -> int:
-        """Return -1: there is no descriptor."""
+        """Return -1, because there is no file descriptor."""
         return -1
 
     def size(self) -> int:
@@ -324,7 +321,7 @@ class SimFile:
         return self._size
 
     def append(self, buffers: Sequence[Buffer]) -> int:
-        """Write at the end; on a full disk as much as fits is written before ENOSPC is raised."""
+        """Append to the file. On a full disk, write as much as fits and then raise ENOSPC."""
         inode = self._use("append")
         data = b"".join(buffers)
         room = self._disk.free_bytes() if self._disk.capacity < DEFAULT_CAPACITY_BYTES else len(data)
@@ -354,16 +351,16 @@ class SimFile:
         self._size = max(self._size, offset + len(data))
 
     def truncate(self, length: int) -> None:
-        """Cut (or extend with zeros) to `length` bytes."""
+        """Truncate the file to `length` bytes, or extend it with zeros."""
         self._use("truncate").truncate(length)
         self._size = length
 
     def allocate(self, length: int) -> None:
-        """Do nothing: reserving is best effort."""
+        """Do nothing, because preallocation is best effort."""
         self._use("allocate")
 
     def datasync(self) -> None:
-        """Make the contents durable. A failure injected here loses them for good."""
+        """Make the contents durable. After an injected failure, the pending writes never become durable."""
         try:
             inode = self._use("datasync")
         except DiskError:
@@ -372,12 +369,12 @@ class SimFile:
         inode.settle()
 
     def close(self) -> None:
-        """Forget the file; closing twice is allowed, also after a power loss."""
+        """Close the file. Closing twice or after a power loss is allowed."""
         self._closed = True
 
 
 class SimDisk:
-    """An in-memory `Disk`. An instance is one uptime: `crash` and `kill` end it and return the next."""
+    """An in-memory `Disk`. An instance represents one uptime, and `crash` and `kill` return the instance for the next."""
 
     __slots__ = ("_faults", "_journal", "_off", "_root", "capacity", "on_operation", "operations")
 
@@ -391,17 +388,17 @@ class SimDisk:
         self._off = False
         self._root = Directory()
 
-    # ---- what tests do to it
+    # ---- Test controls
 
     def crash(self, rng: random.Random, *, torn: bool = False) -> SimDisk:
-        """Cut the power; return the disk as found afterwards. This one raises PowerLoss from now on."""
+        """Cut the power and return the disk as it is found afterwards. This instance raises PowerLoss from now on."""
         self._off = True
         after = SimDisk(capacity=self.capacity)
         after._root = self._journal.survivors(self._root, Survival(rng, torn=torn))
         return after
 
     def kill(self) -> SimDisk:
-        """Kill the process only: the page cache stays, with everything in it still as volatile as it was."""
+        """Kill only the process. Unsynced data stays in the page cache, so a later crash can still lose it."""
         self._off = True
         after = SimDisk(capacity=self.capacity)
         after._root, after._journal = self._root, self._journal
@@ -410,11 +407,11 @@ class SimDisk:
     def fail_next(
         self, operation: str, error: int, *, path_part: str = "", skip: int = 0, times: int = 1
     ) -> None:
-        """Let `times` calls of `operation` on paths that contain `path_part` fail, after `skip` good ones."""
+        """Fail `times` calls of `operation` on paths that contain `path_part`, after `skip` successful calls."""
         self._faults.append(_Fault(operation, error, path_part, skip, times))
 
     def clear_faults(self) -> None:
-        """Let everything work again."""
+        """Remove all injected faults."""
         self._faults.clear()
 
     def unsynced(self) -> tuple[int, int]:
@@ -433,7 +430,7 @@ class SimDisk:
                     yield prefix + name, node
 
     def _step(self, operation: str, path: str) -> None:
-        """Account one operation; raise when the machine is off, is to stop here, or a fault is due."""
+        """Count one operation. Raise if the machine is off, if it must stop at this step, or if a fault is due."""
         if self._off:
             raise PowerLoss(f"{operation} {path} after the power was lost")
         if operation in BLOCKING and (process := process_on_event_loop()) is not None:
@@ -463,7 +460,7 @@ class SimDisk:
 
     @property
     def open_files(self) -> int:
-        """Return 0: files in memory need no descriptors."""
+        """Return 0, because files in memory need no descriptors."""
         return 0
 
     def open(self, path: str, *, create: bool = False) -> SimFile:
@@ -484,7 +481,7 @@ class SimDisk:
         return SimFile(self, node, path)
 
     def exists(self, path: str) -> bool:
-        """Say whether a file or directory has this name."""
+        """Return whether a file or directory has this name."""
         self._step("exists", path)
         return self._find(path) is not None
 
@@ -507,7 +504,7 @@ class SimDisk:
             directory = node
 
     def rename(self, source: str, target: str) -> None:
-        """Atomically give a file or directory another name."""
+        """Rename a file or directory atomically."""
         self._step("rename", target)
         source_parent, source_name = self._parent(source)
         target_parent, target_name = self._parent(target)
@@ -528,7 +525,7 @@ class SimDisk:
         self._journal.change((target_parent, target_name, node), (source_parent, source_name, None))
 
     def remove(self, path: str) -> None:
-        """Remove a file; not an error if it is gone."""
+        """Remove a file if it exists."""
         self._step("remove", path)
         node = self._find(path)
         if isinstance(node, Directory):
@@ -538,7 +535,7 @@ class SimDisk:
             self._journal.change((parent, name, None))
 
     def remove_tree(self, path: str) -> None:
-        """Remove a directory with all it holds, entry by entry as a real one is."""
+        """Remove a directory tree one entry at a time, as a real file system does."""
         node = self._find(path)
         if node is None:
             self._step("remove", path)
@@ -572,11 +569,11 @@ class SimDisk:
             self._journal.settle(self._journal.changes[0][0][0])
 
     def read_bytes(self, path: str) -> bytes:
-        """Return a file whole."""
+        """Return the whole content of a file."""
         return self.open(path).pread(1 << 62, 0)
 
     def write_atomic(self, path: str, data: bytes) -> None:
-        """Replace a file durably, in the steps that the contract names, each of which may crash or fail."""
+        """Replace a file durably, in the steps that the contract specifies. Each step may crash or fail."""
         temporary = path + ".tmp"
         file = self.open(temporary, create=True)
         file.truncate(0)

@@ -22,7 +22,7 @@ class UnavailableStore:
 
 
 class _FailingWatch:
-    """A watch of a store that is away."""
+    """A watch on an unavailable store."""
 
     def __aiter__(self) -> AsyncIterator[object]:
         return self
@@ -31,4 +31,4 @@ class _FailingWatch:
         raise Unavailable("the test took the store away")
 
     async def aclose(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because the watch holds no resources."""

@@ -49,7 +49,7 @@ class TransactionalCommit:
 
 @dataclass
 class Consumer:
-    """What a client remembers. It owns `owned`, and the coordinator has last told it to own `assigned`."""
+    """The state of one client. `owned` is what it owns now, and `assigned` is the coordinator's latest assignment."""
 
     member_id: str
     instance_id: str | None = None

@@ -1,7 +1,7 @@
-"""A shard in the hands of a test: appends with outcomes on demand, a clock, readable text for effects.
+"""Drives a group shard from a test, with a manual clock, scripted append outcomes, and effects printed as text.
 
-`Driver` does what the coordinator layer does, and holds it to the contract: every ticket is answered at most once, timers
-fire in order, appends are committed in order.
+`Driver` takes the place of the coordinator runtime and checks its contract: every ticket gets at most one response, timers
+fire in order, and appends commit in order.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _UUID = re.compile(r"[\w.]+-[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def subscription(*topics: str) -> bytes:
-    """Return a consumer's metadata, version 0 of the format."""
+    """Return a consumer's subscription in version 0 of the format."""
     parts = [b"\x00\x00", len(topics).to_bytes(4, "big")]
     for topic in topics:
         parts += [len(topic).to_bytes(2, "big"), topic.encode()]
@@ -36,7 +36,7 @@ def subscription(*topics: str) -> bytes:
 
 
 class Driver:
-    """Carries effects out: the log, the clock and the waiting clients of one shard."""
+    """Executes the effects of one shard, and holds its log, its clock and its waiting clients."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Driver:
         self.aliases: dict[str, str] = {}
         self._append_number = 0
 
-    # -- carrying effects out ------------------------------------------------------------------------------------
+    # -- executing effects --
 
     def ask(self, ticket: str) -> str:
         """Issue a ticket."""
@@ -70,7 +70,7 @@ class Driver:
         return ticket
 
     def carry_out(self, effects: Effects) -> None:
-        """Do what a coordinator would."""
+        """Execute effects as the coordinator runtime would."""
         assert (effects.token is not None) == bool(effects.records)
         assert effects.records or not effects.committed
         number = 0
@@ -84,7 +84,7 @@ class Driver:
             self.lines.append(f"after {number} reply {ticket}: {self.show(body)}")
         for key, deadline in effects.timers:
             if deadline is None:
-                del self.timers[key]  # KeyError: the shard cancelled a timer that was not set
+                del self.timers[key]  # a KeyError means that the shard cancelled a timer that was not set
                 self.lines.append(f"cancel {self.show(' '.join(key))}")
             else:
                 assert deadline >= self.now_ms
@@ -94,7 +94,7 @@ class Driver:
             self.commit_next()
 
     def commit_next(self) -> None:
-        """Let the oldest append be committed."""
+        """Commit the oldest pending append."""
         number, effects = self.in_flight.pop(0)
         self.lines.append(f"committed {number}")
         for key, value in effects.records:
@@ -104,25 +104,25 @@ class Driver:
         self.carry_out(self.shard.append_committed(effects.token, self.now_ms))
 
     def fail_next(self, error: ErrorCode) -> None:
-        """Let the oldest append fail."""
+        """Fail the oldest pending append."""
         number, effects = self.in_flight.pop(0)
         self.lines.append(f"failed {number}")
         self.carry_out(self.shard.append_failed(effects.token, error, self.now_ms))
 
     def fire(self, key: TimerKey) -> None:
-        """Let one timer fire, as early as now."""
+        """Fire one timer now, even if it is not due yet."""
         self.now_ms = max(self.now_ms, self.timers.pop(key))
         self.lines.append(f"fired {self.show(' '.join(key))} @{self.now_ms}")
         self.carry_out(self.shard.on_timer(key, self.now_ms))
 
     def run_until(self, now_ms: int) -> None:
-        """Let time pass."""
+        """Advance the clock."""
         while due := [(deadline, key) for key, deadline in self.timers.items() if deadline <= now_ms]:
             self.fire(min(due)[1])
         self.now_ms = now_ms
 
     def reload(self) -> None:
-        """Let another broker take over: everything that is not committed is lost."""
+        """Fail over to another broker, which loses all uncommitted state."""
         for ticket in self.shard.unload():
             self._answer(str(ticket), {"error_code": ErrorCode.NOT_COORDINATOR})
         self.in_flight.clear()
@@ -143,7 +143,7 @@ class Driver:
         self.answers[ticket] = body
         self.lines.append(f"reply {ticket}: {self.show(body)}")
 
-    # -- showing -------------------------------------------------------------------------------------------------
+    # -- formatting --
 
     def show(self, value: Any) -> str:
         """Return short text for a body or a part of one; generated member ids become m1, m2, ..."""
@@ -169,7 +169,7 @@ class Driver:
         return self.aliases.setdefault(member_id, f"m{len(self.aliases) + 1}")
 
     def member_id(self, alias: str) -> str:
-        """Return the generated member id of a short name; other names stand for themselves."""
+        """Return the generated member id for a short name. Other names are returned unchanged."""
         return next((member_id for member_id, name in self.aliases.items() if name == alias), alias)
 
     def show_record(self, key: bytes, value: bytes | None) -> str:

@@ -1,8 +1,8 @@
 """The language of `traces/*.txt`.
 
-A file is a list of blocks with a blank line between them. A block is one or more commands, a line `---`, and what came of
-them, one line per effect. Lines that begin with `#` say why. The same shard goes through the whole file. Run the tests with
-STRANDLINE_REWRITE_TRACES=1 to write what really came instead (and then read the diff).
+A file is a list of blocks, separated by blank lines. A block has one or more commands, a line `---`, and the expected
+effects, one per line. Lines that begin with `#` are comments. One shard runs the whole file. Set
+STRANDLINE_REWRITE_TRACES=1 to write the actual effects into the files, and then review the diff.
 
 | command | |
 |---|---|
@@ -50,7 +50,7 @@ from strandline_broker.group.requests import (
 
 @dataclass
 class Words:
-    """One command, taken apart."""
+    """The parsed words of one command."""
 
     positional: list[str]
     named: dict[str, str]
@@ -92,7 +92,7 @@ class Trace:
         }
 
     def run(self, command: str) -> list[str]:
-        """Run one line; return what came of it."""
+        """Run one command and return its output."""
         self.driver.lines.clear()
         if command.startswith("@"):
             self.driver.run_until(int(command[1:]))

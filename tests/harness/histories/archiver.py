@@ -1,7 +1,7 @@
-"""Leaders, deposed ones among them, over one bucket that loses answers and lets writes land late: random, and long.
+"""Long random histories of current and deposed leaders on one bucket that loses responses and applies writes late.
 
-The model checker sees every schedule of two records; this sees some of many records, with pages and several uploads at
-once.
+The model checker covers every schedule with two records. These histories sample schedules with many records, manifest pages
+and concurrent uploads.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ from strandline_tiered.protocol_messages import (
 )
 from strandline_tiered.protocol_rules import RULES, Rules
 
-# Objects to be, and names to be gone.
+# An object to store or a name to delete.
 Change: TypeAlias = tuple[Name, object | None]
 
 
 @dataclass
 class Broker:
-    """A replica with everything from `start` on; `segment` is the size of its segments, in records."""
+    """A replica that has all records from `start` on. `segment` is its segment size in records."""
 
     segment: int
     start: int = 0
@@ -70,7 +70,7 @@ class Broker:
 
 @dataclass
 class Tenure:
-    """One leadership, at work or deposed."""
+    """One term of leadership, current or deposed."""
 
     state: ArchiverState
     broker: Broker
@@ -78,7 +78,7 @@ class Tenure:
 
 
 class Chaos:
-    """See the module. Every broker has every record; `end` is the high watermark."""
+    """One random history. Every broker has every record, and `end` is the high watermark."""
 
     def __init__(self, seed: int, rules: Rules = RULES) -> None:
         self.rules = rules
@@ -136,7 +136,7 @@ class Chaos:
             self.bucket[name] = content
 
     def carry_out(self, tenure: Tenure, effect: Effect) -> None:
-        """Carry out what is asked for: at once, or later while the sender hears of a failure, or twice, or never."""
+        """Execute a requested effect immediately, twice, never, or late after reporting a failure to the sender."""
         changes, answer = self.plan(tenure, effect)
         fate = self.random.random()
         if fate < 0.1:
@@ -219,14 +219,14 @@ class Chaos:
         current = self.tenures[-1]
         through = current.state.tiered_through
         if through is not None and broker is not current.broker:
-            # Whoever follows leads no more.
+            # A broker that becomes a follower stops leading.
             self.tenures = [one for one in self.tenures if one.broker is not broker]
             broker.may_delete = max(broker.may_delete, through)
             broker.log_start = max(broker.log_start, current.state.confirmed.log_start)
         broker.start = max(broker.start, min(broker.may_delete, self.end) // broker.segment * broker.segment)
 
     def check(self) -> Manifest | None:
-        """Whatever any broker has deleted is in the highest manifest, and what that names is there."""
+        """Check that the highest manifest covers everything that any broker has deleted, and that its objects exist."""
         assert all(tenure.state.phase is not ArchiverPhase.STUCK for tenure in self.tenures), [
             tenure.state.problem for tenure in self.tenures
         ]

@@ -1,6 +1,6 @@
-"""What is decided from changes is what is decided from everything, whatever happens to a cluster.
+"""Random histories in which the controller's incremental decisions must equal its full decisions.
 
-`Trace` decides both ways at every step and compares. A failure prints the commands that led to it, which make a trace.
+`Trace` decides in both ways at every step and compares the results. A failure prints its commands in the trace format.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ TOPICS = ("big", "late", "orders", "small")
 
 
 def command(rng: random.Random) -> str:
-    """Return something that users, brokers or time do."""
+    """Return a random action of a user, a broker or the clock."""
     topic, broker = rng.choice(TOPICS), rng.randrange(4)
     return rng.choice(
         (
@@ -56,7 +56,7 @@ async def play(seed: int) -> None:
         for _ in range(STEPS):
             for one in (command(rng), *["step quietly"] * rng.randint(0, 3)):
                 history.append(one)
-                # What makes no sense now, such as to delete a topic that is not there, is refused.
+                # A command that is invalid in the current state, such as deleting a missing topic, is rejected.
                 with contextlib.suppress(StoreError, LookupError, ValueError):
                     await trace.run(one)
     except AssertionError:

@@ -1,4 +1,4 @@
-"""Random operations on a log against a plain list, on real files and on a disk that loses what was not synced."""
+"""Compares a log with a plain list under random operations, on real files and on a disk that loses unsynced data."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CONFIG = LogConfig(segment_bytes=700, index_interval_bytes=150, retention_ms=-1)
 
 
 class Model:
-    """The log as a list of (base offset, last offset, epoch, bytes behind the offsets)."""
+    """The log as a list of (base offset, last offset, epoch, bytes after the offsets)."""
 
     def __init__(self, disk: Disk, rng: random.Random) -> None:
         self.disk = disk

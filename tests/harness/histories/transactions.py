@@ -1,4 +1,4 @@
-"""Random transactions in one log against a plain list: what `read_committed` readers see from every offset."""
+"""Runs random transactions on one log, and compares `read_committed` reads from every offset with a plain list."""
 
 from __future__ import annotations
 
@@ -40,7 +40,11 @@ PRODUCERS = 4
 
 @dataclass
 class Transaction:
-    """`marker`: its offset, -1 while it is open; -2 where the log lost it, and the bucket knows how it ended."""
+    """One transaction.
+
+    `marker` is the offset of its marker, -1 while it is open, or -2 if the log lost the marker and only the bucket has the
+    outcome.
+    """
 
     producer_id: int
     first: int
@@ -50,7 +54,7 @@ class Transaction:
 
 @dataclass
 class Written:
-    """A record of the list, and whose it is."""
+    """A record of the model, and its owner."""
 
     offset: int
     value: bytes | None
@@ -60,7 +64,7 @@ class Written:
 
 @dataclass
 class Producer:
-    """What a client knows of itself."""
+    """The client-side state of a producer."""
 
     epoch: int = 0
     sequence: int = 0
@@ -69,7 +73,7 @@ class Producer:
 
 @dataclass
 class World:
-    """A log that is led here, a follower that copies up to where we say, a bucket, and the list."""
+    """A leader's log, a follower that replicates up to a chosen offset, a bucket, and the model."""
 
     config: ClassVar[LogConfig] = LogConfig(segment_bytes=700, index_interval_bytes=150, retention_ms=-1)
 
@@ -125,7 +129,8 @@ class World:
             producer = self.producers[producer_id]
             known = self.partition.log.producers.get(producer_id)
             if known is not None and known.epoch == producer.epoch and not known.batches:
-                # Only a marker is left of it: it is refused, as by Kafka, and clients then begin a new epoch.
+                # Only a marker of this producer is left. The broker rejects the batch, as Kafka does, and the client then
+                # starts a new epoch.
                 producer.epoch, producer.sequence = producer.epoch + (producer.sequence > 0), 0
             first = write(self.partition, values, (producer_id, producer.epoch, producer.sequence), key=key)
             producer.sequence += len(values)
@@ -156,7 +161,7 @@ class World:
     # -- replication ---------------------------------------------------------------------------------------------------
 
     def uncommitted_end(self) -> int:
-        """Choose an end that a replica's log may have: the high watermark, or behind a batch above it."""
+        """Choose a possible log end offset of a replica: the high watermark, or the end of a batch above it."""
         log, high_watermark = self.partition.log, self.partition.high_watermark
         found = log.read(high_watermark, 1 << 20, log.end_offset, min_one_batch=True)
         batches = iter_batches(found.read()) if found is not None else ()
@@ -166,7 +171,7 @@ class World:
         self.partition.follower_fetched(1, 1, self.uncommitted_end(), 0, 0.0)
 
     def cut(self) -> None:
-        """Another broker led that lacked the end of the log."""
+        """Truncate the log, as after the election of a leader that lacked its tail."""
         partition = self.partition
         offset = self.uncommitted_end()
         partition.resign(1, self.epoch)
@@ -175,7 +180,7 @@ class World:
         self.lead()
 
     def forget(self, offset: int) -> None:
-        """Take from the list what was cut at an offset. Producers begin anew, in a newer epoch."""
+        """Remove the truncated records from the model. Producers restart with a higher epoch."""
         self.records = [one for one in self.records if one.offset < offset]
         self.transactions = [one for one in self.transactions if one.first < offset]
         for one in self.transactions:
@@ -207,7 +212,7 @@ class World:
     # -- the bucket ----------------------------------------------------------------------------------------------------
 
     def upload(self) -> None:
-        """Upload what may be, as the archiver does."""
+        """Upload the eligible segments, as the archiver does."""
         up, log = uploader(self.store), self.partition.log
         for segment in sealed(self.partition):
             start = self.manifest.upload_from
@@ -216,7 +221,7 @@ class World:
                 self.manifest = apply(self.manifest, Uploaded(entry, history_of(log.epochs.entries)))
 
     def lose(self) -> None:
-        """Begin at the manifest's end, as after a restore; everything behind it is gone."""
+        """Restart the log at the manifest's end, as after a restore. All later records are lost."""
         if not self.manifest.parts:
             return
         offset = self.manifest.end_offset
@@ -251,7 +256,7 @@ class World:
         self.stable = min(self.stable, self.partition.last_stable_offset)
         self.lead()
 
-    # -- what must hold ------------------------------------------------------------------------------------------------
+    # -- invariants --
 
     def step(self) -> None:
         actions = [self.write] * 8 + [self.end] * 4 + [self.copy] * 4 + [self.roll, self.cut, self.restart]
@@ -272,7 +277,7 @@ class World:
         stable = partition.last_stable_offset
         expected = max(min([high_watermark, *(one.first for one in unsettled)]), start)
         if stable != expected:
-            # Of a transaction that began below the log start a restart may know only what is left of it.
+            # If a transaction began below the log start offset, a restarted log may know only its remaining records.
             left = [
                 one.offset for one in self.records if one.transaction in unsettled and one.offset >= start
             ]
@@ -283,7 +288,7 @@ class World:
         assert read_committed(partition.log, offset, stable) == self.expected(offset, stable)
 
     def check_all(self) -> None:
-        """Read from every offset, here, in the bucket, and on a new replica behind it."""
+        """Read from every offset: locally, from the bucket, and on a new replica that starts at the bucket's end."""
         log, stable, end_offset = (
             self.partition.log,
             self.partition.last_stable_offset,
@@ -319,7 +324,7 @@ def check_read_committed(seed: int) -> None:
 
 
 class Compacted(World):
-    """The same with keys: whatever the cleaner took, the latest committed value of each is there, and no other."""
+    """The same history with keys. Whatever the cleaner removes, each key must have its latest committed value."""
 
     config = LogConfig(
         segment_bytes=700,

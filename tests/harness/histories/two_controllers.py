@@ -1,7 +1,7 @@
-"""Two controllers at once over one store, and everything that happens to brokers in random order.
+"""Random histories of broker events with two concurrent controllers on one store.
 
-Safety comes from the tests in each write, not from being alone (invariant 2): whatever the two decide from whatever they
-have seen so far, each version of each partition that reaches the store follows lawfully from the one before.
+Safety comes from the preconditions of each write and does not depend on a single controller (invariant 2). However stale
+the controllers' views are, every stored version of a partition must be a legal transition from the previous version.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ Decide = Callable[[PartitionSet, PartitionState], PartitionState]
 
 
 class RecordingStore(SqliteStore):
-    """Keeps every version of every PartitionSet that a write made."""
+    """Records every version of every PartitionSet that is written."""
 
     def __init__(self) -> None:
         super().__init__(":memory:")
@@ -87,12 +87,12 @@ class Fleet:
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        # Partitions that lost all copies are never empty again, and brokers that have them never leave.
+        # A partition that lost all replicas never becomes empty again, so its brokers can never be removed.
         self.keeps_volumes = seed % 2 == 0
         self.store = RecordingStore()
         self.now = 100.0
         self.leases: dict[int, BrokerLease] = {}
-        # Whose processes have ended for good, and the partitions that have records.
+        # The brokers that were removed permanently, and the partitions that have records.
         self.removed: set[int] = set()
         self.written: set[int] = set()
         self.retired: dict[int, int] = {}
@@ -106,12 +106,12 @@ class Fleet:
                 notify=lambda _: None,
                 rng=random.Random(seed + index),
                 placement_wait_s=0.1,
-                check_interval_s=0.0,  # each decision about what changed is compared with one about everything
+                check_interval_s=0.0,  # compare every incremental decision with a full one
             )
             for index in range(2)
         ]
 
-    # -- what happens --------------------------------------------------------------------------------------------------
+    # -- events --
 
     async def put_lease(self, broker_id: int, **changes: Any) -> None:
         old = self.leases.get(broker_id)
@@ -144,7 +144,7 @@ class Fleet:
         return {b: lease.identity for b, lease in self.leases.items() if lease.held}
 
     async def change(self, decide: Decide, topic: str = "orders") -> None:
-        """Change one partition from its newest state, as its leader or a Kafka client would; a conflict is no matter."""
+        """Change one partition from its latest state, as its leader or a Kafka client would. Conflicts are ignored."""
         self.state = await self.cluster_state()
         objects, _ = await self.store.list(PARTITION_SET)
         parts = [part for part in map(PartitionSet.from_object, objects) if part.topic_name == topic]
@@ -175,7 +175,7 @@ class Fleet:
         )
 
     async def retire(self, broker_id: int) -> None:
-        """Let a broker retire, by its own rule and what it sees; its Lease says so a moment later."""
+        """Let a broker retire if its own view allows that. Its Lease reports the retirement a moment later."""
         state = await self.cluster_state()
         parts = [PartitionSet.from_object(obj) for obj in (await self.store.list(PARTITION_SET))[0]]
         leaving_round = leaving.retirement_round(state, broker_id, parts)
@@ -184,7 +184,7 @@ class Fleet:
             await self.put_lease(broker_id, retired=leaving_round)
 
     async def remove(self, broker_id: int) -> None:
-        """End a broker for good, as Kubernetes or `strandline dev` would: only when the gate is open."""
+        """Remove a broker permanently, as Kubernetes or `strandline dev` would, but only if the removal gate is open."""
         if not scaling.may_remove(await self.cluster_state(), broker_id) or broker_id in self.removed:
             return
         self.removed.add(broker_id)
@@ -196,7 +196,7 @@ class Fleet:
                     assert not self.removed.issuperset(state.isr_ids), "the last copy went with its broker"
 
     async def bring_back(self, broker_id: int) -> None:
-        """Start a broker that was removed, once nothing is left of its last life."""
+        """Start a removed broker again, once no state of its previous incarnation is left."""
         cluster = await self.store.get(CLUSTER, "demo")
         state = await self.cluster_state()
         wanted = broker_id < cluster["spec"]["replicas"]
@@ -206,12 +206,12 @@ class Fleet:
             await self.start(broker_id)
 
     async def look(self) -> None:
-        """Tell both controllers who has a process."""
+        """Report to both controllers which brokers have a process."""
         for controller in self.controllers:
             controller.report_present(set(range(BROKERS)) - self.removed)
 
     def write(self, part: PartitionSet, state: PartitionState) -> PartitionState:
-        """Let the leader acknowledge a record: it needs to be alive, and not to have retired."""
+        """Let the leader acknowledge a record, if it is alive and has not retired."""
         leader = self.live().get(state.leader)
         if (
             leader is not None
@@ -278,10 +278,10 @@ class Fleet:
             await self.put_lease(broker_id, state=BrokerPhase.DRAINING)
         elif action == "starting":
             await self.put_lease(broker_id, state=BrokerPhase.STARTING)
-        elif action == "ended":  # only one of the two is told
+        elif action == "ended":  # only one of the two controllers is notified
             self.rng.choice(self.controllers).process_ended(broker_id)
         elif action == "silence":
-            # Everybody but this one renews in time.
+            # All other brokers renew their Leases in time.
             self.now += 6.0
             for other in list(self.leases):
                 if other != broker_id:
@@ -306,7 +306,7 @@ class Fleet:
             await asyncio.sleep(0)
 
     async def calm(self) -> PartitionSet:
-        """Start everybody with the log that he has and let leaders take all in, until nothing changes any more."""
+        """Start all brokers with their current logs, and let leaders expand their ISRs until the cluster is stable."""
         await self.scale(self.rng.randint(1, BROKERS))
         await self.set_replicas(1)
         for broker_id in range(BROKERS):
@@ -331,7 +331,7 @@ class Fleet:
             ]
             unchanged = unchanged + 1 if objects == before else 0
             before = objects
-            self.now += 4.0  # plans that were refused are made anew in time
+            self.now += 4.0  # rejected plans are recomputed after a delay
             for broker_id in self.live():
                 await self.put_lease(broker_id)
             await asyncio.sleep(0.01)
@@ -367,7 +367,7 @@ async def fleet(seed: int) -> AsyncIterator[Fleet]:
 
 
 def check_history(versions: Sequence[PartitionSet]) -> None:
-    """Check that every partition went from version to version lawfully."""
+    """Check that every change of every partition was a legal transition."""
     newest: dict[tuple[str, int], PartitionState] = {}
     led: dict[tuple[str, int, int], tuple[int, str]] = {}
     for part in sorted(versions, key=lambda part: int(part.resource_version)):

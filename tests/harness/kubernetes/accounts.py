@@ -14,7 +14,7 @@ from strandline_broker.cluster.kubernetes_api import KubernetesApi
 
 @contextlib.asynccontextmanager
 async def as_account(admin: KubernetesApi, namespace: str, name: str) -> AsyncIterator[KubernetesApi]:
-    """Give an API client of a ServiceAccount."""
+    """Yield an API client that authenticates as a ServiceAccount."""
     path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"
     answer = await post(admin, path, {"spec": {"expirationSeconds": 600}})
     token = BearerToken(text=answer["status"]["token"])

@@ -1,4 +1,4 @@
-"""What the tests of the cleaner share: keyed batches, one cleaning without an event loop, what a log holds, and a model."""
+"""Helpers for log cleaner tests: keyed batches, a synchronous cleaning, readers of a log, and a model."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Pair = tuple[bytes | None, bytes | None]
 
 
 class Held(NamedTuple):
-    """A record as found in a log."""
+    """A record that was read from a log."""
 
     offset: int
     timestamp: int
@@ -55,7 +55,7 @@ def keyed(
     epoch: int = -1,
     transactional: bool = False,
 ) -> bytearray:
-    """Return a produced batch of (key, value) pairs; timestamps rise by one."""
+    """Return a produced batch of (key, value) pairs. Timestamps increase by one."""
     producer_id, producer_epoch, sequence = producer or (-1, -1, -1)
     return bytearray(
         build_batch(
@@ -105,7 +105,7 @@ def prepare(
     io_buffer_bytes: int = 512,
     worker: Worker | None = None,
 ) -> Cleaning:
-    """Capture a cleaning as the cleaner does. The log is synced first: nothing else is cleaned."""
+    """Prepare a cleaning as the cleaner does. The log is synced first, because only synced data is cleaned."""
     log.sync()
     best = candidate(log, cleaned, log.end_offset if stable_offset is None else stable_offset, now_ms)
     config = log.config
@@ -127,14 +127,14 @@ def prepare(
 
 
 def clean(log: Log, **arguments: object) -> CleaningResult:
-    """Run one cleaning to its end."""
+    """Run one cleaning to completion."""
     return run_inline(prepare(log, **arguments))  # type: ignore[arg-type]
 
 
 def check_cleaned(before: Sequence[Held], after: Sequence[Held], cleaned_below: int) -> None:
-    """Compare what a log held with what it holds: nothing invented or moved, nothing of use lost, nothing back.
+    """Check that a cleaning added, moved and resurrected no record, and lost no record that is still needed.
 
-    Below `cleaned_below` at most the latest record of each key may be left; from there on all are.
+    Below `cleaned_below`, at most the latest record of each key may remain. From that offset on, all records remain.
     """
     known = {record.offset: record for record in before}
     offsets = [record.offset for record in after]
@@ -155,7 +155,7 @@ def check_cleaned(before: Sequence[Held], after: Sequence[Held], cleaned_below: 
 
 
 def random_pairs(rng: random.Random, count: int, keys: int) -> list[Pair]:
-    """Draw records: few keys, short and long ones, now and then a tombstone."""
+    """Draw records with a few short and long keys, and occasional tombstones."""
     pairs: list[Pair] = []
     for _ in range(count):
         number = rng.randrange(keys)

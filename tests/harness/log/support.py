@@ -1,4 +1,4 @@
-"""What the log's tests share: batches, a disk that can be told to fail, and reading as a consumer does."""
+"""Helpers for log tests: batch builders, a disk with injectable failures, and readers that act as a consumer."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def make_batch(
 ) -> bytearray:
     """Return a produced batch.
 
-    `producer` is (id, epoch, first sequence). Timestamps rise by one unless -1.
+    `producer` is (id, epoch, first sequence). Timestamps increase by one unless they are -1.
     """
     producer_id, producer_epoch, sequence = producer or (-1, -1, -1)
     step = 0 if timestamp < 0 else 1
@@ -63,7 +63,7 @@ def make_batch(
 def many_records(
     count: int, compression: Compression = Compression.ZSTD, *, record: bytes = b"\x0c\0\0\0\0\1\0"
 ) -> bytearray:
-    """Return a produced batch of the same record again and again: the smallest there is, with an empty key."""
+    """Return a produced batch that repeats the smallest possible record, which has an empty key."""
     payload = compress(compression, record * count)
     batch = bytearray(HEADER_SIZE) + payload
     size = len(batch) - LOG_OVERHEAD
@@ -75,7 +75,7 @@ def many_records(
 
 
 class FailingFile(LocalFile):
-    """A file that fails as its disk was told to."""
+    """A file that raises the failures that are set on its disk."""
 
     __slots__ = ("disk",)
 
@@ -110,7 +110,7 @@ class FailingFile(LocalFile):
 
 
 class FailingDisk(LocalDisk):
-    """A disk with `room` bytes left (None: plenty), and failures of truncation and sync on demand."""
+    """A disk with `room` free bytes (None for unlimited), whose truncations and syncs fail on demand."""
 
     __slots__ = ("before_sync", "fail_sync", "fail_truncate", "room", "synced")
 
@@ -130,19 +130,19 @@ class FailingDisk(LocalDisk):
 
 
 def append(log: Log, *batches: bytearray, epoch: int = 0, now_ms: int = NOW_MS) -> None:
-    """Stage and commit."""
+    """Stage and commit an append."""
     for batch in batches:
         log.stage(memoryview(batch), epoch, now_ms)
     log.commit()
 
 
 def offset_for_timestamp(log: Log, timestamp_ms: int, upper_offset: int) -> tuple[int, int, int] | None:
-    """Look up to the end."""
+    """Run a timestamp lookup to completion."""
     return asyncio.run(log.offset_for_timestamp(timestamp_ms, upper_offset))
 
 
 def max_timestamp(log: Log, upper_offset: int) -> tuple[int, int, int] | None:
-    """Look up to the end."""
+    """Run a lookup of the largest timestamp to completion."""
     return asyncio.run(log.max_timestamp(upper_offset))
 
 

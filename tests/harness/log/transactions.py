@@ -36,7 +36,7 @@ def write(log: Log, producer_id: int, sequence: int, key: bytes, value: bytes | 
 
 
 def visible(log: Log) -> list[tuple[int, bytes | None, bytes | None]]:
-    """Return what a reader of committed records takes, as clients leave out the rest."""
+    """Return the records that a `read_committed` consumer delivers after filtering out aborted ones."""
     ends = log.aborted_transactions(0, log.end_offset)
     found = []
     for header, _ in batches_of(log):

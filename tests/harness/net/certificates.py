@@ -29,7 +29,7 @@ def _key_usage(*, authority: bool) -> x509.KeyUsage:
 
 
 class Authority:
-    """A certificate authority that writes PEM files into a folder."""
+    """A certificate authority that writes PEM files into a directory."""
 
     def __init__(
         self,

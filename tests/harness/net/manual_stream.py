@@ -20,7 +20,7 @@ LIMITS = Limits(
 
 
 class ManualLoop:
-    """What a hub wants of an event loop."""
+    """The part of an event loop that a connection hub uses."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -39,7 +39,7 @@ class ManualLoop:
 
 
 class PieceStream:
-    """A stream whose pieces are given; one recv never returns bytes of two pieces."""
+    """A stream of predefined chunks. One recv never returns bytes from two chunks."""
 
     peer = ("192.0.2.7", 7)
     unsent = 0
@@ -82,7 +82,7 @@ class PieceStream:
         self.closed = True
 
     def feed(self, loop: ManualLoop) -> None:
-        """Call the reader until all pieces are consumed or nobody reads any more."""
+        """Call the reader until all chunks are consumed or reading is paused."""
         while self._pieces and self.reader is not None and not self.closed:
             self.reader()
             loop.run()

@@ -1,4 +1,4 @@
-"""A handler that does what the first byte of a frame says, a server around it, and small clients."""
+"""A server whose handler is scripted by the first byte of each frame, and small clients for it."""
 
 from __future__ import annotations
 
@@ -55,9 +55,21 @@ def file_range(file: ReadOnlyFile, offset: int, length: int) -> FileSlice:
 
 
 class ScriptedHandler:
-    """First byte: e echo, p pending, m muting pending, n no answer, f file, s several parts, b big answer,
-    v ValueError, x a bug, c close after the answer, d pending that is done at once, w complete all pendings,
-    h held while `holding`, then echo.
+    """A handler that selects its behaviour by the first byte of the frame.
+
+    - e: echo the frame
+    - p: leave the response pending
+    - m: leave the response pending and mute the connection
+    - n: send no response
+    - f: respond from a file
+    - s: respond in several parts
+    - b: send a large response
+    - v: raise ValueError
+    - x: raise an unexpected exception
+    - c: close the connection after the response
+    - d: return a pending response that is already complete
+    - w: complete all pending responses
+    - h: hold the frame while `holding` is set, then echo it
     """
 
     def __init__(self) -> None:
@@ -174,7 +186,7 @@ class Client:
         return True
 
     async def answer(self) -> bytes:
-        """Return the body of the next answer. Raises EOFError."""
+        """Return the body of the next response. Raises EOFError if the connection is closed."""
         if not await self._fill(4):
             raise EOFError
         (size,) = struct.unpack_from(">i", self.received)
@@ -188,7 +200,7 @@ class Client:
         return [await self.answer() for _ in range(count)]
 
     async def ended(self) -> bool:
-        """Wait for the end of the connection, by FIN or RST; whatever comes before is dropped."""
+        """Wait until the server closes the connection with FIN or RST, and discard any data before that."""
         try:
             while await asyncio.get_running_loop().sock_recv(self.sock, 1 << 20):
                 pass
@@ -206,9 +218,9 @@ class Client:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait until `condition` holds; fails after 20 s."""
+    """Wait until `condition` is true, and fail after 20 s."""
     async with asyncio.timeout(20):
-        while not condition():  # it is the state of the program under test
+        while not condition():  # the code under test offers no event to wait for
             await asyncio.sleep(0.001)
 
 
@@ -266,7 +278,7 @@ async def serving(
 
 
 def run(test: Callable[[], Coroutine[Any, Any, None]] | Callable[[], Awaitable[None]]) -> None:
-    """Run a test in a loop of its own; an exception in any callback fails it."""
+    """Run a test in a new event loop. An exception in any callback fails the test."""
     problems: list[dict[str, Any]] = []
 
     async def main() -> None:

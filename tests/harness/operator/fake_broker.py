@@ -1,6 +1,6 @@
-"""Stands in for a broker process: keeps a Lease as a real one does, and serves nothing.
+"""A fake broker process that renews a Lease like a real broker and serves no requests.
 
-`fake_broker.py [--fail CODE] broker --set key=value ...`
+Usage: `fake_broker.py [--fail CODE] broker --set key=value ...`
 """
 
 from __future__ import annotations

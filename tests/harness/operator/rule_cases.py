@@ -1,6 +1,7 @@
-"""What the CEL rules of the CRDs refuse and let pass, as one table: for `strandline dev`'s validator and for an API server.
+"""Objects that the CEL rules of the CRDs accept or reject.
 
-Every rule has a case (`test_rules` sees to it), so both say the same of the same object.
+The same table runs against the validator of `strandline dev` and against a real API server. `test_rules` checks that every
+rule has a case, so the two validators must agree.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ Change = Callable[[Object], object]
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`change` is applied to a base object. `update`: as a change of the stored base, else as a new object.
+    """A base object with `change` applied. With `update`, it is validated as an update of the base, otherwise as new.
 
-    `refusal` is part of the message, None where the object is accepted.
+    `refusal` is a substring of the expected error message, or None if the object is accepted.
     """
 
     name: str

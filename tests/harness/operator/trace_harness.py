@@ -1,8 +1,8 @@
-"""Runs decision traces: text files of commands and the output they should give.
+"""Runs decision traces, which are text files of commands and their expected output.
 
-A trace is a sequence of blocks: commands, a line `----`, the expected output, an empty line. Commands change a real
-store (in memory) as users and brokers would; `step` decides once and applies the result, `settle` until nothing is left.
-Set REWRITE_TRACES=1 to write what came out into the files, and read the diff.
+Each block of a trace has commands, a line `----`, the expected output and an empty line. Commands change a real in-memory
+store as users and brokers would. `step` decides once and applies the result, and `settle` repeats that until no action is
+left. Set REWRITE_TRACES=1 to write the actual output into the files, and then review the diff.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ MAX_STEPS = 30
 
 
 class Trace:
-    """A store, brokers that are what the trace says, and a clock that the trace moves."""
+    """A store, with brokers and a clock that the trace controls."""
 
     def __init__(self) -> None:
         self.now_ms = 1_700_000_000_000
@@ -68,11 +68,11 @@ class Trace:
         self.settled = True
         self.full_brokers: frozenset[int] = frozenset()
         self.returning = 0
-        # Rounds in which brokers have retired, and who has a process; None while nobody has looked.
+        # The round in which each broker retired, and the brokers that have a process (None until that is first observed).
         self.retired: dict[int, int] = {}
         self.present: frozenset[int] | None = None
         self.output: list[str] = []
-        # Who decides about changes only, and the objects that it has been told of.
+        # The state of the incremental decider, and the objects that it has received.
         self.inventory = Inventory()
         self.decider = Decider()
         self.known: dict[tuple[str, str], Any] = {}
@@ -83,7 +83,7 @@ class Trace:
         names = [argument for argument in arguments if "=" not in argument]
         await getattr(self, f"do_{word.replace('-', '_')}")(names, options)
 
-    # -- what users and brokers do -------------------------------------------------------------------------------------
+    # -- actions of users and brokers --
 
     async def do_cluster(self, _: list[str], options: dict[str, str]) -> None:
         spec: dict[str, Any] = {"replicas": int(options.pop("replicas", "1"))}
@@ -97,7 +97,7 @@ class Trace:
         await self._put(CLUSTER, "demo", spec, annotations)
 
     async def do_broker(self, names: list[str], options: dict[str, str]) -> None:
-        """Let a broker become running, draining, starting or stopped; what is not given is as it was."""
+        """Set a broker to running, draining, starting or stopped. Omitted attributes keep their values."""
         broker_id, state = int(names[0]), names[1]
         last = self.last_seen.get(broker_id, BrokerIdentity(broker_id, 1, "a"))
         identity = BrokerIdentity(
@@ -114,13 +114,13 @@ class Trace:
             self.brokers[broker_id] = identity
 
     async def do_retire(self, names: list[str], _: dict[str, str]) -> None:
-        """Let brokers say in their Leases that they have retired, in the round that is stored for them."""
+        """Make brokers report in their Leases that they have retired in the round that is stored for them."""
         (obj,) = (await self.store.list(CLUSTER_STATE))[0]
         leaving = ClusterState.from_object(obj).leaving
         self.retired |= {int(name): leaving[int(name)].round for name in names}
 
     async def do_present(self, names: list[str], _: dict[str, str]) -> None:
-        """Let somebody look which brokers have a process."""
+        """Report which brokers have a process."""
         self.present = frozenset(map(int, names))
 
     async def do_rebalance(self, names: list[str], options: dict[str, str]) -> None:
@@ -130,7 +130,7 @@ class Trace:
         await self._put(REBALANCE, names[0], spec, {})
 
     async def do_copy(self, names: list[str], _: dict[str, str]) -> None:
-        """Let leaders take in every replica that lives, and the controller go on, until nothing changes any more."""
+        """Add every live replica to its ISR and run the controller, until the cluster is stable."""
         quietly = "quietly" in names
         for _step in range(100):
             changed = await self._step(quietly=quietly)
@@ -153,16 +153,16 @@ class Trace:
         raise AssertionError("does not end")
 
     async def do_bucket(self, names: list[str], options: dict[str, str]) -> None:
-        """Let brokers report something of their bucket and disk, e.g. `bucket 0 1 bucket=Ready producers=refused`."""
+        """Make brokers report the state of their bucket and disk: `bucket 0 1 bucket=Ready producers=refused`."""
         report = StorageReport.parse(json.dumps(options))
         self.storage |= {int(name): report for name in names}
 
     async def do_unopened(self, names: list[str], _: dict[str, str]) -> None:
-        """Let leaders say what they cannot open, as Leases do: `unopened orders:0-3,7`, or that there is nothing."""
+        """Make leaders report the logs that they cannot open, or clear that report: `unopened orders:0-3,7`."""
         self.unopened = " ".join(names)
 
     async def do_bytes(self, names: list[str], options: dict[str, str]) -> None:
-        """Let brokers say what a topic has: `bytes orders size=5200 unprotected=200 stored=5000`."""
+        """Make brokers report the sizes of a topic: `bytes orders size=5200 unprotected=200 stored=5000`."""
         (part,) = {
             s.topic_id
             for s in map(PartitionSet.from_object, (await self.store.list(PARTITION_SET))[0])
@@ -171,11 +171,11 @@ class Trace:
         self.tiers[part] = TopicBytes(**{name: int(count) for name, count in options.items()})
 
     async def do_room(self, names: list[str], _: dict[str, str]) -> None:
-        """Let it be known how many bytes the volume of a broker still takes: `room 0 5000`."""
+        """Report the free bytes of a broker's volume: `room 0 5000`."""
         self.room[int(names[0])] = int(names[1])
 
     async def do_forget_bytes(self, _: list[str], __: dict[str, str]) -> None:
-        """Let the controller be a new one, which has not asked yet."""
+        """Forget the reported sizes, as a new controller would that has not queried them yet."""
         self.tiers = {}
 
     async def do_topic(self, names: list[str], options: dict[str, str]) -> None:
@@ -223,7 +223,7 @@ class Trace:
         )
 
     async def do_use_transactions(self, _: list[str], __: dict[str, str]) -> None:
-        """Let a broker say that a producer asks for transactions."""
+        """Make a broker report that a producer has requested transactions."""
         await annotate_state(self.store, "demo", ANNOTATION_USES_TRANSACTIONS, "true")
 
     async def do_lose_slice(self, names: list[str], _: dict[str, str]) -> None:
@@ -243,15 +243,15 @@ class Trace:
         self.awaited = set()
 
     async def do_full(self, names: list[str], _: dict[str, str]) -> None:
-        """Let the disks of these brokers be full, and time enough be gone since room was made last."""
+        """Mark the disks of these brokers as full, long enough after the last attempt to free space."""
         self.full_brokers = frozenset(map(int, names))
 
     async def do_returning(self, names: list[str], _: dict[str, str]) -> None:
-        """Let so many leaderships return to their preferred replicas with each decision."""
+        """Set how many leaderships may return to their preferred replicas per decision."""
         self.returning = int(names[0])
 
     async def do_isr(self, names: list[str], _: dict[str, str]) -> None:
-        """Change the ISR as the leader does: `isr orders 0,1 0 2` makes it 0,1 for partitions 0 and 2."""
+        """Change the ISR as the leader does: `isr orders 0,1 0 2` sets it to 0,1 for partitions 0 and 2."""
         wanted = [int(broker_id) for broker_id in names[1].split(",")]
 
         def decide(part: PartitionSet, state: PartitionState) -> PartitionState:
@@ -271,7 +271,7 @@ class Trace:
         await self._change(names[0], names[2:], decide)
 
     async def do_reassign(self, names: list[str], _: dict[str, str]) -> None:
-        """Set a target as a Kafka client does: `reassign orders 2,3 0 1`; `reassign orders cancel 0` takes it back."""
+        """Start a reassignment as a Kafka client does: `reassign orders 2,3 0 1`. `reassign orders cancel 0` cancels it."""
 
         def decide(_: PartitionSet, state: PartitionState) -> PartitionState:
             if names[1] == "cancel":
@@ -375,7 +375,7 @@ class Trace:
         raise AssertionError(f"not settled after {MAX_STEPS} steps")
 
     async def do_later(self, names: list[str], _: dict[str, str]) -> None:
-        """Apply what waits until nothing else is left to do."""
+        """Apply the actions that are deferred until the controller is idle."""
         decision = self._decide(await self.world())
         assert not decision.actions, "something else comes first"
         for action in decision.later:
@@ -384,7 +384,7 @@ class Trace:
                 self.output += describe(action)
 
     def _decide(self, world: World) -> Decision:
-        """Decide about everything, and check that it is what follows from the changes since the last decision."""
+        """Make a full decision, and check that the incremental decision equals it."""
         objects = {(TOPIC, topic.name): topic for topic in world.topics}
         graces = {}
         for sets in world.sets:
@@ -410,7 +410,7 @@ class Trace:
         if decision.purges_early:
             self.full_brokers = frozenset()
         actions = sorted(decision.actions, key=lambda action: action.priority)
-        # As the loop does: statuses wait while there is something to do.
+        # As in the controller's loop, status updates are deferred while there are actions.
         for action in actions or [status.patch for status in decision.statuses]:
             await self._apply(action)
             if not quietly:
@@ -435,7 +435,7 @@ class Trace:
             case Create():
                 await self.store.create(action.kind, action.object)
             case Patch(kind=kind) if kind == LEASE:
-                # Of a broker that is down: nobody else writes it.
+                # The broker is down, so this write is the only source of the value.
                 self.retired[int(action.name.rpartition("-")[2])] = int(action.operations[0]["value"])
             case Patch():
                 await self.store.patch_if(
@@ -452,7 +452,7 @@ class Trace:
             case Delete():
                 await self.store.delete_if(action.kind, action.name, uid=action.uid, tests=action.tests)
 
-    # -- what is there -------------------------------------------------------------------------------------------------
+    # -- queries --
 
     async def do_show(self, names: list[str], _: dict[str, str]) -> None:
         if "sets" in names:

@@ -1,4 +1,4 @@
-"""A server with a listener between brokers, whose answers a test decides, and the peers that connect to it."""
+"""A server with an inter-broker listener whose responses a test scripts, and the peers that connect to it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def echo(header: RequestHeader, frame: memoryview) -> bytes:
 
 
 class Handler:
-    """Does what `api.dispatch` does for SASL, and lets the test answer the rest."""
+    """Handles SASL as `api.dispatch` does, and lets the test respond to all other requests."""
 
     def __init__(self) -> None:
         self.answer: Answer = echo

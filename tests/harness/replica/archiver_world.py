@@ -30,7 +30,7 @@ from strandline_tiered.keys import PartitionKeys
 
 
 class Always:
-    """The same fault for every request of some kinds."""
+    """A fault plan that applies the same fault to every request of the given operations."""
 
     def __init__(self, *operations: str) -> None:
         self._operations = operations
@@ -40,7 +40,7 @@ class Always:
 
 
 class World:
-    """A bucket, and what shares it."""
+    """A bucket and the archivers that share it."""
 
     def __init__(self) -> None:
         self.bucket = MemoryStore()
@@ -89,7 +89,7 @@ class World:
 
 
 def recovering(partition: Partition, epoch: int) -> Partition:
-    """Let the partition be led here after an election that may have lost what is in the bucket."""
+    """Make this broker the leader after an election that may have lost records that are in the bucket."""
     state = state_of((0, 1), epoch=epoch, recovering=True)
     partition.lead(ReplicaRef(0, 1), state, 1, 0.0, recovery=Recovery.LOG)
     return partition

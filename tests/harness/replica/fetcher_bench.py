@@ -34,7 +34,7 @@ def records(base_offset: int, epoch: int, *values: bytes) -> bytes:
 
 
 class Leader:
-    """Answers with what the test says; `requests` is what the follower asked."""
+    """A leader whose responses the test scripts. `requests` holds the follower's requests."""
 
     def __init__(self) -> None:
         self.requests: list[FetchRequest] = []
@@ -78,7 +78,7 @@ class Leader:
         self._answers.put_nowait(PeerError("broken by the test"))
 
     async def asked(self, count: int) -> FetchRequest:
-        """Return the `count`-th request as soon as it came."""
+        """Wait for request number `count` and return it."""
         async with asyncio.timeout(5), self._asked:
             await self._asked.wait_for(lambda: len(self.requests) >= count)
         return self.requests[count - 1]
@@ -108,7 +108,7 @@ class Bench:
         self.sync_requests += 1
 
     def sync(self) -> None:
-        """Do what the flusher does."""
+        """Sync the logs, as the flusher does."""
         work = self.log.begin_sync()
         assert work is not None
         work.run()

@@ -1,4 +1,4 @@
-"""Shared by the tests of replicas: partitions on simulated disks, states of one partition, leaders of one replica."""
+"""Helpers for replica tests: partitions on simulated disks, partition states, and single-replica leaders."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def state_of(
     replicas: tuple[int, ...] = (),
     recovering: bool = False,
 ) -> PartitionState:
-    """Return a partition in which `isr`, as (broker, generation), is in sync."""
+    """Return a partition state with the ISR `isr`, given as (broker, generation) pairs."""
     members = tuple(ReplicaRef(*member) for member in isr)
     return PartitionState(
         replicas=replicas or tuple(ref.broker_id for ref in members),
@@ -28,5 +28,5 @@ def state_of(
 
 
 def lead_alone(partition: Partition, epoch: int, broker_id: int = 0) -> None:
-    """Let the partition be led here, by the only replica there is."""
+    """Make this broker the leader and only replica of the partition."""
     partition.lead(ReplicaRef(broker_id, 1), state_of((broker_id, 1), leader=broker_id, epoch=epoch), 1, 0.0)

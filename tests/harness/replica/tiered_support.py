@@ -1,4 +1,4 @@
-"""A led partition with sealed segments, and a bucket that they are uploaded to."""
+"""A leader partition with sealed segments, and a bucket to which they are uploaded."""
 
 from __future__ import annotations
 
@@ -40,16 +40,16 @@ class LoopClock:
     """The time of the running loop."""
 
     def monotonic(self) -> float:
-        """Seconds."""
+        """Return the loop's time in seconds."""
         return asyncio.get_running_loop().time()
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970."""
+        """Return the milliseconds since the Unix epoch."""
         return NOW_MS + int(self.monotonic() * 1000)
 
 
 class Inline(Executor):
-    """Does its jobs at once."""
+    """An executor that runs each job immediately."""
 
     def submit(self, job: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         """See `Executor.submit`."""
@@ -65,22 +65,22 @@ class InlineThreads:
     """See `seams.threads.Threads`."""
 
     def pool(self, name: str, threads: int = 1) -> Executor:
-        """Return one that does its jobs at once."""
+        """Return an executor that runs each job immediately."""
         return Inline()
 
 
 class Waiter:
-    """Whoever produces without wanting to know."""
+    """A produce waiter that ignores the result."""
 
     acks = 1
     waits_below_min_isr = False
 
     def partition_done(self, row: ProduceResult) -> None:
-        """Take the answer."""
+        """Accept the result of an append."""
 
 
 def append(partition: Partition, first: int, batches: int, *, value_bytes: int = 60) -> None:
-    """Append batches of three records each; the record at offset n is of second n, and says so in its value."""
+    """Append batches of three records. The record at offset n has the timestamp n seconds, and n in its value."""
     for number in range(first, first + batches):
         base = number * PER_BATCH
         records = [
@@ -93,7 +93,7 @@ def append(partition: Partition, first: int, batches: int, *, value_bytes: int =
 
 
 def led(batches: int = 40, *, segment_bytes: int = 1000, epoch: int = 1) -> Partition:
-    """Return a partition that is led here, in small segments."""
+    """Return a leader partition with small segments."""
     log = Log.open(
         SimDisk(),
         "t-0",
@@ -114,7 +114,7 @@ def sealed(partition: Partition) -> list[SealedSegment]:
 
 
 def uploader(store: ObjectStore) -> SegmentUploader:
-    """Return an uploader with ids that are the same every time."""
+    """Return an uploader that generates deterministic ids."""
     rng = random.Random(1)
     return SegmentUploader(
         store,
@@ -142,5 +142,5 @@ async def archived(
 
 
 async def in_bucket(partition: Partition, store: MemoryStore, **how: int) -> BucketLog:
-    """Upload all sealed segments, and return what reads them."""
+    """Upload all sealed segments, and return a reader for them."""
     return BucketReader(store, MEMORY_BYTES).log_of(KEYS, await archived(partition, store, **how))

@@ -1,4 +1,4 @@
-"""Transactions of one partition: written as clients and coordinators do, and read as `read_committed` consumers do."""
+"""Writes transactions to one partition as clients and coordinators do, and reads them with `read_committed`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def write(
     *,
     key: bytes = b"k",
 ) -> int:
-    """Append a batch, of a transaction if there is a `producer` (id, epoch, sequence); return its first offset."""
+    """Append a batch and return its base offset. With a `producer` (id, epoch, sequence), the batch is transactional."""
     producer_id, epoch, sequence = producer
     transactional = producer_id >= 0
     batch = build_batch(
@@ -61,7 +61,7 @@ def end(partition: Partition, producer_id: int, epoch: int, *, commit: bool, ver
 def committed_in(
     data: bytes | memoryview, aborted: Iterable[AbortedTransaction], offset: int
 ) -> Iterator[tuple[int, bytes | None]]:
-    """Yield what a `read_committed` client gives to its application of one answer, as Kafka's consumers do it."""
+    """Yield the records of one response that a `read_committed` consumer delivers, filtered as Kafka's consumers do."""
     waiting = [(one.first_offset, one.producer_id) for one in aborted]
     heapq.heapify(waiting)
     skipped: set[int] = set()
@@ -70,7 +70,7 @@ def committed_in(
             skipped.add(heapq.heappop(waiting)[1])
         records = iter_records(memoryview(data)[position : position + header.size])
         if header.is_control:
-            # The cleaner may have emptied it.
+            # The cleaner may have emptied the batch.
             record = next(iter(records), None)
             marker = read_end_txn_marker(record) if record is not None else None
             if marker is not None and not marker[0]:
@@ -80,7 +80,7 @@ def committed_in(
 
 
 def read_committed(log: Log, offset: int, stable: int, max_bytes: int = 400) -> Seen:
-    """Read what is on the volume up to the last stable offset."""
+    """Read the local log up to the last stable offset."""
     seen: Seen = []
     while offset < stable and (found := log.read(offset, max_bytes, stable, min_one_batch=True)) is not None:
         data = found.read()
@@ -91,7 +91,7 @@ def read_committed(log: Log, offset: int, stable: int, max_bytes: int = 400) -> 
 
 
 async def read_committed_remote(remote: RemoteLog, offset: int, max_bytes: int = 400) -> Seen:
-    """Read what is in the bucket."""
+    """Read the records in the bucket."""
     seen: Seen = []
     while offset < remote.end_offset:
         data = await remote.read(offset, max_bytes)

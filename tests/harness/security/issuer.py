@@ -13,7 +13,10 @@ TOKEN = "of-the-broker"
 
 
 class Issuer:
-    """`keys` None: it is away. `asks_for_token`: as the API server does."""
+    """A token issuer.
+
+    It is unavailable while `keys` is None. With `asks_for_token`, it requires a token like the API server.
+    """
 
     def __init__(self, *, asks_for_token: bool = False) -> None:
         self.keys: dict[str, Any] | None = KEY_SET

@@ -1,4 +1,4 @@
-"""Users, logins and a client of SCRAM that is written apart from the server."""
+"""Users, authentication helpers, and a SCRAM client that shares no code with the server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def users(**passwords: str) -> Users:
 
 
 class ScramClient:
-    """RFC 5802 from the client's side."""
+    """The client side of RFC 5802."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class ScramClient:
 
 
 class FixedNonce(random.Random):
-    """Gives the nonce of an RFC's example."""
+    """Returns the nonce from an RFC's example."""
 
     def __init__(self, nonce: str) -> None:
         super().__init__(0)

@@ -27,6 +27,6 @@ CLAIMS = {"iss": ISSUER, "aud": [AUDIENCE], "sub": NAME, "exp": NOW + 600, "nbf"
 
 
 def token(*, key: Any = RSA_KEY, algorithm: str = "RS256", kid: str | None = "rsa", **claims: Any) -> str:
-    """As the API server makes them: without `typ`; a claim that is None is left out."""
+    """Return a token without `typ`, as the API server issues them. Claims that are None are omitted."""
     held = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
     return jwt.encode(held, key, algorithm, headers={"typ": None, **({"kid": kid} if kid else {})})

@@ -10,7 +10,7 @@ from strandline_broker.replica.partition import Partition
 
 
 class Replicas:
-    """Leads one partition, or nothing."""
+    """A replica manager that leads one partition or none."""
 
     protects_compacted = True
 

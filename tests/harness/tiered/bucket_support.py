@@ -1,4 +1,4 @@
-"""Buckets for tests: partitions with sound segment objects of real batches, manifests, pages, topic manifests, offsets."""
+"""Fills test buckets with valid segment objects of real batches, manifests, pages, topic manifests and offsets."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ WRITTEN_MS = FIRST_MS + 1_000_000
 
 
 def record_value(offset: int) -> bytes:
-    """Return what is written at an offset: of two hundred bytes, so that blocks hold many."""
+    """Return the value for an offset. It has 200 bytes, so that a block holds many records."""
     return b"record %010d " % offset + bytes([offset % 251]) * 180
 
 
 def log_of(start: int, end: int, epoch: int, per_batch: int = 5) -> bytes:
-    """Return the batches of records [start, end), as a log has them."""
+    """Return the batches for offsets [start, end), as a log stores them."""
     log = bytearray()
     for first in range(start, end, per_batch):
         numbers = range(first, min(first + per_batch, end))
@@ -67,7 +67,7 @@ def log_of(start: int, end: int, epoch: int, per_batch: int = 5) -> bytes:
 def segment(
     keys: PartitionKeys, start: int, end: int, epoch: int, *, base: int | None = None
 ) -> tuple[Entry, bytes]:
-    """Return an entry for records [start, end) of a segment that begins at `base`, and the object."""
+    """Return the manifest entry and the object for offsets [start, end) of a segment that begins at `base`."""
     base = start if base is None else base
     log = log_of(base, end, epoch)
     info = SegmentInfo(keys.topic_id, keys.partition, epoch, base, end, FIRST_MS + base, FIRST_MS + end - 1)
@@ -105,7 +105,7 @@ async def put_partition(
     claims: Sequence[int] = (),
     history: History | None = None,
 ) -> Manifest:
-    """Store segments between the offsets of `bounds`, the first `paged` of them in a page, and their manifest."""
+    """Store segments that are split at `bounds`, and their manifest. The first `paged` entries go into a page."""
     history = history if history is not None else (EpochStart(epoch, 0),)
     manifest = empty_manifest(keys.topic_id, keys.partition, bounds[0])
     for start, end in pairwise(bounds):

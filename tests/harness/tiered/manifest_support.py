@@ -1,4 +1,4 @@
-"""Manifests for tests: by hand, and drawn by hypothesis."""
+"""Builders and Hypothesis strategies for manifests."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def manifest_of(*entries: Entry, log_start: int = 0, epochs: History = HISTORY) 
 
 
 class Drawn:
-    """A partition whose records have one size and whose manifests follow each other by drawn events."""
+    """A partition with records of equal size, whose sequence of manifests results from random events."""
 
     def __init__(self, draw: st.DrawFn) -> None:
         self.draw = draw

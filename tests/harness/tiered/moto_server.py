@@ -1,4 +1,4 @@
-"""An S3 server in this process, for tests: moto's, on a free port."""
+"""Runs moto's S3 server in the test's process, on a free port."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from moto.moto_server.threaded_moto_server import ThreadedMotoServer
 
 @contextmanager
 def moto_server() -> Iterator[str]:
-    """Run a server, empty at first; gives its address."""
-    logging.getLogger("werkzeug").setLevel(logging.ERROR)  # a line per request otherwise
+    """Run an empty server and yield its address."""
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)  # the default level logs every request
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0)
     server.start()
     try:
@@ -24,6 +24,6 @@ def moto_server() -> Iterator[str]:
 
 
 def create_bucket(endpoint: str, name: str) -> None:
-    """Make a bucket; moto asks nobody for a signature."""
+    """Create a bucket. moto does not require a signature."""
     with urllib.request.urlopen(urllib.request.Request(f"{endpoint}/{name}", method="PUT")) as answer:
         assert answer.status == 200

@@ -1,4 +1,4 @@
-"""A leadership, a local log and an imagined bucket, for tests of the protocol."""
+"""A leader with a model of its local log and its bucket, for tests of the tiering protocol."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def log_of(
     size: int = 10,
     epochs: tuple[tuple[int, int], ...] = ((1, 0),),
 ) -> LocalLog:
-    """A log of sealed segments of `size` records, all committed; what is left over is the active segment."""
+    """Return a fully committed log with sealed segments of `size` records. The remainder is the active segment."""
     sealed = tuple(SealedSegment(base, base + size) for base in range(start, end - size + 1, size))
     return LocalLog(log_start, start, end, end, end, tuple(EpochStart(*pair) for pair in epochs), sealed)
 
 
 @dataclass
 class Leader:
-    """One leadership, what it asked for, and the bucket that it works with."""
+    """One term of leadership, with its requested effects and its bucket."""
 
     epoch: int = 5
     may_write: bool = True
@@ -81,19 +81,19 @@ class Leader:
         self.asked += effects
 
     def hear(self, event: Event) -> None:
-        """Take one step; what is asked for waits in `asked`."""
+        """Run one step of the protocol, and queue the requested effects in `asked`."""
         context = Context(self.local, NOW_MS, self.max_uploads, self.tail_entries, self.page_entries)
         self.state, effects = step(self.state, event, context)
         self.asked += effects
 
     def grow(self, end: int) -> None:
-        """Let the log end at `end`, and the leader notice."""
+        """Extend the log to `end` and notify the leader."""
         grown = log_of(end, start=self.local.start_offset, log_start=self.local.log_start)
         self.local = replace(grown, epochs=self.local.epochs)
         self.hear(LogChanged())
 
     def take(self, kind: type[E]) -> E:
-        """Take the first effect of this kind out of `asked`."""
+        """Remove the first effect of this kind from `asked` and return it."""
         found = next(effect for effect in self.asked if isinstance(effect, kind))
         self.asked.remove(found)
         return found
@@ -102,11 +102,11 @@ class Leader:
         return any(isinstance(effect, kind) for effect in self.asked)
 
     def answer(self, kind: type[Effect]) -> None:
-        """Carry out the first effect of this kind."""
+        """Execute the first effect of this kind."""
         self.carry_out(self.take(kind))
 
     def run(self) -> None:
-        """Carry out whatever is asked for, until nothing is."""
+        """Execute the requested effects until none is left."""
         while self.asked:
             self.carry_out(self.asked.pop(0))
 
@@ -158,7 +158,7 @@ class Leader:
                 return None
 
     def uploaded(self, effect: Upload) -> SegmentUploaded:
-        """Carry out an upload."""
+        """Execute an upload."""
         self.uploads += 1
         segment = effect.segment
         name = SegmentName(segment.base_offset, self.epoch, UUID(int=self.uploads))

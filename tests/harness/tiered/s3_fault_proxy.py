@@ -1,7 +1,7 @@
-"""A proxy in front of an S3 server that does to HTTP what networks and busy servers do.
+"""An HTTP proxy that injects network and overload faults in front of an S3 server.
 
-One request per connection (it closes them), whole requests in memory: it is for tests. Headers pass unchanged, `Host`
-included, so signatures stay valid.
+It serves one request per connection and buffers whole requests in memory. Headers pass through unchanged, including `Host`,
+so signatures stay valid.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from urllib.parse import urlsplit
 class Harm(Enum):
     SLOW_DOWN = auto()  # 503 SlowDown with Retry-After: 0, nothing forwarded
     SERVER_ERROR = auto()  # 500 InternalError, nothing forwarded
-    GARBAGE = auto()  # no HTTP at all
+    GARBAGE = auto()  # the response is not HTTP
     RESET_BEFORE = auto()  # reset before the request was read
-    RESET_IN_BODY = auto()  # the answer's body is cut by a reset
-    CLOSED_IN_BODY = auto()  # the answer's body is cut by an orderly close
-    SHORT_BODY = auto()  # the answer is cut and its Content-Length says so: only ranges and checksums tell
-    FLIPPED_BIT = auto()  # one bit of the answer's body is wrong
-    STALL = auto()  # the request is read, and that is all
-    LOST_ANSWER = auto()  # forwarded, the answer thrown away, the connection reset
-    TWICE = auto()  # forwarded twice, the second answer returned
+    RESET_IN_BODY = auto()  # a reset truncates the response body
+    CLOSED_IN_BODY = auto()  # an orderly close truncates the response body
+    SHORT_BODY = auto()  # truncated with a matching Content-Length, so only ranges and checksums reveal it
+    FLIPPED_BIT = auto()  # one bit of the response body is flipped
+    STALL = auto()  # the request is read but gets no response
+    LOST_ANSWER = auto()  # forwarded, then the response is discarded and the connection reset
+    TWICE = auto()  # forwarded twice, and the second response is returned
     LATE = auto()  # reset at once, forwarded when `land` is called
 
 
@@ -40,7 +40,7 @@ class Request:
 
 
 class S3FaultProxy:
-    """`script` gives each request that `concerns` accepts its harm (None: none), in order; then all pass."""
+    """Applies the faults of `script` in order to the requests that `concerns` selects. None lets a request pass."""
 
     def __init__(
         self, upstream: str, script: Iterable[Harm | None], concerns: Callable[[Request], bool]
@@ -67,7 +67,7 @@ class S3FaultProxy:
             await asyncio.gather(*self._connections, return_exceptions=True)
 
     async def land(self) -> int:
-        """Forward what was held back; return how many requests that were."""
+        """Forward the delayed requests and return their number."""
         late, self._late = self._late, []
         for request in late:
             await self._forward(request)
@@ -145,9 +145,9 @@ class S3FaultProxy:
             _reset(writer)
 
     async def _forward(self, request: Request) -> bytes:
-        """Send a request to the server and return its whole answer.
+        """Send a request to the server and return the whole response.
 
-        A server may refuse a request before it has read the body: the answer is there, although the sending fails.
+        A server may reject a request before it has read the body. The response is then readable even though sending fails.
         """
         reader, writer = await asyncio.open_connection(*self._upstream)
         answer = bytearray()
@@ -176,7 +176,7 @@ async def _read_request(reader: asyncio.StreamReader) -> Request | None:
     method, target, _ = head.split(b"\r\n", 1)[0].decode().split(" ")
     length = re.search(rb"(?i)\r\ncontent-length: (\d+)", head)
     body = await reader.readexactly(int(length[1])) if length else b""
-    # The server shall close the connection, so that the end of its answer is plain.
+    # Ask the server to close the connection, so that EOF marks the end of the response.
     head = re.sub(rb"(?i)\r\nconnection: [^\r]*", b"", head)
     head = head.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
     return Request(method, target, head + body)

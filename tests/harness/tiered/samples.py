@@ -30,7 +30,7 @@ GOLDEN = Path(__file__).parent / "golden"
 
 
 def golden(name: str) -> bytes:
-    """Bytes of a file of hexadecimal digits with comments."""
+    """Return the bytes of a golden file, which holds hexadecimal digits and comments."""
     text = (GOLDEN / name).read_text(encoding="utf-8")
     return bytes.fromhex(re.sub(r"#.*", "", text))
 

@@ -1,4 +1,4 @@
-"""What every object store must do. Subclass `StoreContract` and implement `open_store`."""
+"""The contract of an object store, as a test suite. Subclass `StoreContract` and implement `open_store`."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ MIB = 1 << 20
 
 
 def pattern(length: int, seed: int = 0) -> bytes:
-    """Bytes that differ everywhere, so that a piece in the wrong place shows."""
+    """Return bytes that vary with their position, so that a misplaced range is detected."""
     return random.Random(seed).randbytes(length)
 
 
 class FileLike:
-    """A source that is read, as a segment is. `broken_from`: the first byte that cannot be read."""
+    """A source that is read like a segment file. `broken_from` is the position of the first unreadable byte."""
 
     def __init__(self, data: bytes, broken_from: int | None = None) -> None:
         self._data = data
@@ -50,7 +50,7 @@ class FileLike:
 
 
 class StoreContract:
-    """The tests; collected through subclasses."""
+    """The contract tests, which pytest collects through subclasses."""
 
     conditional_writes = True
     atomic_conditions = True

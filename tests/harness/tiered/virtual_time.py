@@ -1,4 +1,4 @@
-"""Run a scenario on virtual time: hours of retries pass at once, and the same way every time."""
+"""Runs a scenario on virtual time, so that hours of retries pass instantly and deterministically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A shard of transactional ids in the hands of a test: appends with outcomes on demand, a clock, decisions to confirm."""
+"""Drives a transaction shard from a test, with a manual clock, scripted append outcomes, and markers to confirm."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FIRST_MS = 1_700_000_000_000
 
 
 class Driver:
-    """Does what a coordinator would: carries effects out, in order."""
+    """Executes the shard's effects in order, as the coordinator runtime would."""
 
     def __init__(self, config: TransactionConfig | None = None, *, auto_commit: bool = True) -> None:
         self.config = config or TransactionConfig()
@@ -36,7 +36,7 @@ class Driver:
     # -- requests ------------------------------------------------------------------------------------------------------
 
     def init(self, name: str = "x", expected: ProducerEpoch | None = None, timeout_ms: int = 60_000) -> Any:
-        """InitProducerId; returns (error, id, epoch), or None while there is no answer."""
+        """Send InitProducerId. Return (error, id, epoch), or None while the response is pending."""
         ticket, new_id = self._ticket(), -1
         if self.shard.needs_producer_id(name):
             self.next_id += 1
@@ -48,14 +48,14 @@ class Driver:
     def add(
         self, producer: ProducerEpoch, *partitions: tuple[str, int], name: str = "x", version: int = 0
     ) -> ErrorCode | None:
-        """AddPartitionsToTxn."""
+        """Send AddPartitionsToTxn."""
         ticket = self._ticket()
         self.carry_out(self.shard.add_partitions(ticket, name, producer, partitions, version, self.now_ms))
         body = self.answers.get(ticket)
         return None if body is None else body["error_code"]
 
     def end(self, producer: ProducerEpoch, *, commit: bool = True, name: str = "x", version: int = 0) -> Any:
-        """EndTxn; returns (error, id, epoch)."""
+        """Send EndTxn and return (error, id, epoch)."""
         ticket, new_id = self._ticket(), -1
         if self.shard.needs_producer_id(name):
             self.next_id += 1
@@ -76,14 +76,14 @@ class Driver:
         return producer
 
     def know(self, name: str, transaction: Transaction) -> None:
-        """Have the log say this of an id, and a new coordinator."""
+        """Write this state of a transactional id to the log, and load a new coordinator from it."""
         self.log.append((encode_key(name), encode_value(transaction)))
         self.take_over()
 
-    # -- what a coordinator does ---------------------------------------------------------------------------------------
+    # -- coordinator actions --
 
     def confirm(self, decision: Decision | None = None, partitions: Iterable[tuple[str, int]] = ()) -> None:
-        """Let partitions confirm their markers: all of the last decision, if none are given."""
+        """Confirm the markers of the given partitions, or by default of all partitions of the last decision."""
         decision = decision or self.decided[-1]
         self.carry_out(
             self.shard.markers_written(decision, tuple(partitions) or decision.partitions, self.now_ms)
@@ -117,7 +117,7 @@ class Driver:
         self.carry_out(self.shard.append_failed(effects.token, error, self.now_ms))
 
     def pass_time(self, milliseconds: int) -> None:
-        """Let time pass, and timers fire."""
+        """Advance the clock and fire the timers that become due."""
         end = self.now_ms + milliseconds
         while due := [(at, key) for key, at in self.timers.items() if at <= end]:
             at, key = min(due)
@@ -127,7 +127,7 @@ class Driver:
         self.now_ms = end
 
     def take_over(self) -> None:
-        """Let another broker coordinate: it knows what the log has, and nothing else."""
+        """Fail over to a new coordinator, which has only the state in the log."""
         self.shard.unload()
         self.in_flight.clear()
         self.timers.clear()

@@ -1,4 +1,4 @@
-"""kio as an oracle: an independent codec generated from Kafka's schemas, and strategies for its messages."""
+"""Uses kio, an independent codec generated from Kafka's schemas, as an oracle, with Hypothesis strategies for messages."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ PRIMITIVES: dict[str, st.SearchStrategy[Any]] = {
 
 
 def entities(schema: Any) -> st.SearchStrategy[Any]:
-    """Messages of one kio type, small but with every field taken through its range."""
+    """Return a strategy for small messages of one kio type, in which every field covers its full range."""
     values = {field.name: field_values(field) for field in dataclasses.fields(schema)}
     return st.builds(schema, **values)
 

@@ -54,7 +54,7 @@ class Bench:
                 await asyncio.sleep(0.005)
 
     async def until_said(self, condition: str, text: str) -> None:
-        """Let time pass meanwhile: a status that only says something else waits for its turn."""
+        """Advance the clock while waiting, because status updates that change only a message are rate-limited."""
 
         def said() -> bool:
             self.now += 1

@@ -1,4 +1,4 @@
-"""An API server in memory: as much of one as the operator's client asks for. It counts writes."""
+"""An in-memory API server that implements the calls of the operator's client and records writes."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ Body = dict[str, Any]
 
 
 class FakeApi:
-    """Stands in for `KubernetesApi`. `objects` are by path; `writes` are (method, path) of what changed something."""
+    """A fake `KubernetesApi`. `objects` is keyed by path, and `writes` lists (method, path) of each effective write."""
 
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}
         self.writes: list[tuple[str, str]] = []
         self.whole_reads: list[str] = []
         self.away = False
-        # Errors for writes, by a part of the path.
+        # Errors to raise on writes, keyed by a substring of the path.
         self.refusals: dict[str, Exception] = {}
         # Called with path and object after every write.
         self.on_write: Callable[[str, Object], None] = lambda path, obj: None
@@ -100,7 +100,7 @@ class FakeApi:
         pass
 
     async def put(self, path: str, obj: Object) -> Object:
-        """Store an object as the server would, and tell watchers."""
+        """Store an object as the server would, and notify watchers."""
         old = self.objects.get(path)
         stored = copy.deepcopy(obj)
         version = next(self._versions)
@@ -113,7 +113,7 @@ class FakeApi:
         return copy.deepcopy(stored)
 
     async def remove(self, path: str) -> Object:
-        """Delete an object, and tell watchers."""
+        """Delete an object and notify watchers."""
         gone = self._found(path)
         del self.objects[path]
         self.writes.append(("DELETED", path))

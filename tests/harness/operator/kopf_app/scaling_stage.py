@@ -56,15 +56,15 @@ LIMIT_S = 240.0
 STEP_S = 0.1
 END_S = 0.3
 RENEWAL_S = 1.0
-# Writes of an operator, from the first to the last of a change.
+# The numbers of the operator's writes during one scaling operation.
 WRITES = range(1, 114)
 
 
 class Stage:
-    """One Cluster, Kubernetes and the brokers.
+    """One Cluster with a fake Kubernetes and fake brokers.
 
-    `kill_at`: the first operator dies with this write, and another one follows. `pause_at`: the first of two stands still
-    after it.
+    With `kill_at`, the first operator is killed at that write and a second one replaces it. With `pause_at`, the first of
+    two operators stalls after that write.
     """
 
     def __init__(self, loop: VirtualLoop, kill_at: int = 0, pause_at: int = 0) -> None:
@@ -81,14 +81,14 @@ class Stage:
         self.operators: list[Process] = []
         self.notices: list[Notice] = []
         self.said: dict[str, None] = {}
-        # Of the StatefulSet, one after the other.
+        # The history of the StatefulSet's replica count.
         self.places: list[int] = []
 
     def now_ms(self) -> int:
         return 1_700_000_000_000 + round(self.loop.time() * 1000)
 
     def start_operator(self) -> None:
-        """Start a process with everything that an operator runs for one Cluster."""
+        """Start a process with all tasks that an operator runs for one Cluster."""
         number = len(self.operators)
         process = Process(self.loop, f"operator-{number}")
         rng = random.Random(number)
@@ -109,7 +109,7 @@ class Stage:
         self.operators.append(process)
 
     def written(self) -> None:
-        """Count a write of an operator, and kill it if it was the one."""
+        """Count an operator's write, and kill the operator if this is the chosen write."""
         process = current_process()
         if process is None or process is not self.operators[0]:
             return
@@ -121,7 +121,7 @@ class Stage:
             self.loop.call_later(1.0, self.start_operator, context=contextvars.Context())
 
     def object_written(self, path: str, obj: Object) -> None:
-        """Let no broker lose its place that anything names, or that may still take a role."""
+        """Check that the StatefulSet drops no broker that is still referenced or may still take a role."""
         if path == STATEFUL_SET and obj["spec"]["replicas"] not in self.places[-1:]:
             places, state = obj["spec"]["replicas"], self.state()
             for broker_id in range(places, self.places[-1] if self.places else 0):
@@ -130,7 +130,7 @@ class Stage:
             self.places.append(places)
         self.written()
 
-    # -- what is stored ------------------------------------------------------------------------------------------------
+    # -- stored state --
 
     def parts(self) -> list[PartitionSet]:
         return [PartitionSet.from_object(obj) for obj in self.server.list_objects(PARTITION_SET)[0]]
@@ -154,10 +154,10 @@ class Stage:
             CLUSTER, "demo", uid=obj["metadata"]["uid"], tests=[], operations=operations
         )
 
-    # -- what Kubernetes does ------------------------------------------------------------------------------------------
+    # -- fake Kubernetes --
 
     async def play(self) -> None:
-        """Let pods follow the StatefulSet, and brokers do their part, until cancelled."""
+        """Reconcile pods with the StatefulSet and run the fake brokers, until cancelled."""
         while True:
             await asyncio.sleep(STEP_S)
             stateful_set = self.api.objects.get(STATEFUL_SET)
@@ -192,7 +192,7 @@ class Stage:
         await self.api.remove(f"{PODS}/demo-broker-{broker_id}")
 
     async def serve(self, broker_id: int, life: str) -> None:
-        """Renew the Lease of a broker; one that leaves and is empty retires."""
+        """Renew a broker's Lease. A leaving broker retires once it is empty."""
         lease = self.leases().get(broker_id)
         entry = retirement_round(self.state(), broker_id, self.parts())
         retired = entry or (lease.retired if lease is not None else 0)
@@ -202,7 +202,7 @@ class Stage:
             await self.put_lease(broker_id, incarnation=life, retired=retired)
 
     async def put_lease(self, broker_id: int, **changes: Any) -> None:
-        """Write a Lease as its broker, which needs the right to do it until its end."""
+        """Write a Lease as its broker, which needs that permission until it exits."""
         rules = self.api.objects[ROLE]["rules"]
         assert any(f"demo-broker-{broker_id}" in rule.get("resourceNames", ()) for rule in rules)
         old = self.leases().get(broker_id)
@@ -219,7 +219,7 @@ class Stage:
         await self.store.patch_if(LEASE, lease.name, uid=old.uid, tests=[], operations=operations)
 
     async def replicate(self, part: PartitionSet) -> None:
-        """Let the leaders of a slice take in whoever copies from them."""
+        """Let the leaders of a slice add their followers to the ISR."""
         live = {broker_id: lease.identity for broker_id, lease in self.leases().items() if lease.held}
         changed = {}
         for number, state in enumerate(part.partitions, part.first_partition):
@@ -234,15 +234,15 @@ class Stage:
                 changed[number] = new
         if changed:
             tests, operations = patch_partitions(part, changed)
-            with contextlib.suppress(StoreError):  # the next look knows better
+            with contextlib.suppress(StoreError):  # the next pass retries with newer state
                 await self.store.patch_if(
                     PARTITION_SET, part.name, uid=part.uid, tests=tests, operations=operations
                 )
 
-    # -- what a user sees ----------------------------------------------------------------------------------------------
+    # -- state that users see --
 
     async def until_scaled(self, brokers: int) -> None:
-        """Wait until nothing of a change is left to do, and the Cluster says so."""
+        """Wait until scaling is complete and the Cluster's status reports that."""
         while not self.is_scaled(brokers):
             await asyncio.sleep(STEP_S)
 
@@ -282,7 +282,7 @@ def running_pod(broker_id: int) -> Object:
 
 
 def staged(scenario: Callable[[Stage], Coroutine[Any, Any, T]], *, kill_at: int = 0, pause_at: int = 0) -> T:
-    """Run a scenario with a Cluster of five brokers and a topic over all of them; return what it returns."""
+    """Run a scenario on five brokers with a topic that spans all of them, and return its result."""
 
     async def main(loop: VirtualLoop) -> T:
         stage = Stage(loop, kill_at, pause_at)
@@ -308,7 +308,7 @@ async def down_and_up(stage: Stage) -> None:
 
 
 async def down_and_back(stage: Stage) -> None:
-    """Scale up again as soon as brokers are about to end."""
+    """Scale down, and scale up again just before the brokers are removed."""
     await stage.scale(3)
     while not stage.state().leaving or not all(one.removing for one in stage.state().leaving.values()):
         await asyncio.sleep(STEP_S)

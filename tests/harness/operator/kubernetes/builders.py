@@ -1,4 +1,4 @@
-"""Clusters to build, from the short spec that a test is about."""
+"""Builds complete Clusters from the few spec fields that a test is about."""
 
 from __future__ import annotations
 
