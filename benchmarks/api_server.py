@@ -1,9 +1,9 @@
-"""What the cluster store takes of an API server: CPU for each write, and for each event that a watch carries.
+"""Measures the API server's CPU time for each write of the cluster store and for each watch event.
 
     python -m e2e.lab.with_server kubernetes python -m benchmarks.api_server
 
-PartitionSets of ten partitions are created, then leaders change their ISRs, while nobody or many watch. CPU is that of
-kube-apiserver and etcd together.
+The benchmark creates PartitionSets of ten partitions and then changes their ISRs, with no watchers and with many. The CPU
+time is the sum of kube-apiserver and etcd.
 """
 
 from __future__ import annotations

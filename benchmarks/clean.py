@@ -1,9 +1,9 @@
-"""What compaction costs: processor seconds per GB cleaned and microseconds per record, for several kinds of records.
+"""Measures the CPU cost of compaction per GB and per record, for several kinds of records.
 
     python -m benchmarks.clean [--megabytes N] [--in-process]
 
-Each row fills a log with random keys, a quarter of the records the last of their key, and cleans it as a broker does, in a
-child process. A record is looked at twice: for the offset map, and for the copy.
+Each row fills a log with random keys, so that a quarter of the records are the latest of their key. It then cleans the log
+in a child process, as a broker does. The cleaner reads each record twice, for the offset map and for the copy.
 """
 
 from __future__ import annotations

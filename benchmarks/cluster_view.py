@@ -1,4 +1,4 @@
-"""What one broker says of the cluster: leaders and in-sync replicas of every partition, asked for over a bare socket."""
+"""Queries one broker over a raw socket for the leader and the ISR of every partition."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Three-broker clusters under test: how to start them, and how to stop, kill and bring back one broker.
+"""Starts the three-broker clusters under test, and stops, kills and restarts single brokers.
 
-Strandline is one `strandline dev --brokers 3`, whose supervisor
-(with the controller in it) starts an ended broker again. Apache Kafka is three brokers and a separate controller, so that
-brokers compare with brokers; a killed broker is started again at once, as Strandline's supervisor does.
+Strandline runs as `strandline dev --brokers 3`, whose supervisor hosts the controller and restarts any broker that exits.
+Apache Kafka runs as three brokers and a separate controller, so that the measurements compare brokers with brokers. A
+killed Kafka broker is also restarted immediately.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Fetch on a bare socket: takes whole answers into one buffer, and looks at nothing but the headers of their batches.
+"""A Fetch client on a raw socket that receives responses into one buffer and parses only the batch headers.
 
-Records are neither decoded nor copied, as a client for ranged GETs does not look into
-what it gets, so the two compare. Sizes default to what Kafka's clients ask for.
+Records are neither decoded nor copied, which makes this client comparable to one that sends ranged GETs. The default fetch
+sizes are those of Kafka's clients.
 """
 
 from __future__ import annotations

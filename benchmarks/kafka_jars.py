@@ -1,7 +1,6 @@
-"""Apache Kafka from Maven: the jars of its server and command-line tools, and how to run their classes.
+"""Downloads the jars of Apache Kafka's server and command-line tools with Maven, and runs their classes.
 
-A pom lists jars, which land in `.cache/` of the repository, which git ignores. Maven's own settings decide where they come
-from.
+A pom lists the jars, which are stored in the repository's `.cache/` directory. Maven's own settings choose the source.
 """
 
 from __future__ import annotations

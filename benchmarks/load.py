@@ -1,7 +1,6 @@
-"""librdkafka as load generator: fill a topic with batches of a wanted size or with transactions, read it from the start.
+"""Uses librdkafka to fill a topic with batches of a given size or with transactions, and to read it from the start.
 
-All functions fail loudly when a single record is missing: a
-broker that loses or refuses records must not look fast.
+Every function fails if a single record is missing, because a broker that loses or rejects records must not look fast.
 """
 
 from __future__ import annotations

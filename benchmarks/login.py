@@ -1,6 +1,6 @@
-"""A client's way into the strictest listener: TLS, then SCRAM-SHA-512 (RFC 5802), for librdkafka and for bare sockets.
+"""Connects librdkafka and raw sockets to the secured listener, with TLS and SCRAM-SHA-512 (RFC 5802).
 
-Independent of the product's own client, like `benchmarks.requests`.
+Like `benchmarks.requests`, this module shares no code with the product's client.
 """
 
 from __future__ import annotations

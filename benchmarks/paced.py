@@ -1,7 +1,7 @@
 """A producer that writes to a topic at a fixed byte rate.
 
-The writer is a process of its own (`python -m benchmarks.paced BOOTSTRAP TOPIC PARTITIONS BYTES_PER_S`), so that it does
-not hold up the client that reads the clock. It writes until its standard input ends, then prints the bytes it wrote.
+It runs in a separate process (`python -m benchmarks.paced BOOTSTRAP TOPIC PARTITIONS BYTES_PER_S`), so that it does not
+delay the client that measures latency. It writes until its standard input closes, then prints the number of bytes written.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""A page cache that is full before every measurement, as on a machine that has run for a day.
+"""Fills the page cache before every measurement, so that it resembles that of a long-running machine.
 
-Why: on a virtual machine whose host takes back free memory, the first touch of a free page is a fault into
-the hypervisor (up to 3 CPU seconds per GB were seen), charged to whichever broker writes next. With the cache
-full the kernel recycles clean pages instead, for every system alike.
+If the host of a virtual machine reclaims free memory, the first access to a free page faults into the hypervisor. That can
+cost 3 CPU seconds per GB, which are charged to whichever broker writes next. With a full cache, the kernel reuses clean
+pages instead, equally for every system.
 """
 
 from __future__ import annotations

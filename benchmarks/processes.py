@@ -1,4 +1,4 @@
-"""What the kernel knows about a process: CPU time, memory, children (Linux /proc, proc(5))."""
+"""Reads the CPU time, memory and children of a process from Linux's /proc (see proc(5))."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produce clients on bare sockets: as little work per request as Python allows, so times are the broker's."""
+"""Producers on raw sockets that do minimal work per request, so that measured times reflect the broker."""
 
 from __future__ import annotations
 

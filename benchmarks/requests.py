@@ -1,7 +1,7 @@
-"""The few Kafka requests that the raw clients send, as bytes made by hand.
+"""Encodes by hand the few Kafka requests that the raw clients send.
 
-Deliberately independent of the product's codec: a mistake there must not measure itself. Layouts are those of
-the message schemas of Apache Kafka 4.2; versions are ones that common clients send.
+The product's codec is deliberately not used, so that a bug in it cannot hide in the measurement. The layouts follow the
+message schemas of Apache Kafka 4.2, in versions that common clients send.
 """
 
 from __future__ import annotations

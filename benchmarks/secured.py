@@ -1,6 +1,6 @@
-"""Brokers whose clients come by the strictest listener: TLS, a login by SCRAM, and rights checked by a hundred rules.
+"""Brokers with a secured listener: TLS, SCRAM authentication, and authorization against a hundred ACLs.
 
-Topics are made over a plain listener beside it, whose clients are super users.
+Topics are created over a separate plaintext listener, whose clients are super users.
 """
 
 from __future__ import annotations

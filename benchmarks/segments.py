@@ -1,4 +1,4 @@
-"""Batches as they lie in a broker's segment files: the proof that a load had the batch size it claims."""
+"""Reads batches from a broker's segment files, to verify that a load had the intended batch size."""
 
 from __future__ import annotations
 

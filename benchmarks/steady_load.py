@@ -1,7 +1,6 @@
-"""A light, steady load of acks=all idempotent writes, which remembers when each partition was acknowledged.
+"""A light, steady load of idempotent `acks=all` writes that records when each partition acknowledged.
 
-Each record carries the time it was sent, so an acknowledgement says
-by itself whether it answers something sent after a fault.
+Each record carries its send time, so an acknowledgement shows whether the record was sent after a fault.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The brokers under test, each as a process of its own: how to start, find, restart and stop one.
+"""Starts, finds, restarts and stops the single brokers under test, each in its own process.
 
-Strandline is started through its public command
-line only (`strandline dev`), Apache Kafka as one KRaft node in combined mode with the settings it ships with.
+Strandline is started only through its public command line (`strandline dev`). Apache Kafka runs as one KRaft node in
+combined mode with its default settings.
 """
 
 from __future__ import annotations

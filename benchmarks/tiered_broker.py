@@ -1,4 +1,4 @@
-"""Strandline with a bucket: topics that are tiered, what the brokers count, and waiting until only the tail is local."""
+"""Runs Strandline with a bucket, reads its tiering counters, and waits until only the tail of a topic is local."""
 
 from __future__ import annotations
 

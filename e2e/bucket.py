@@ -1,4 +1,4 @@
-"""Make the bucket of E2E_S3_BUCKET unless it is there: `python -m e2e.bucket`, where E2E_S3_ENDPOINT can be reached."""
+"""Creates the bucket E2E_S3_BUCKET if it is missing. Run `python -m e2e.bucket` where E2E_S3_ENDPOINT is reachable."""
 
 from __future__ import annotations
 

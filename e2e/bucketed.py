@@ -1,4 +1,4 @@
-"""Clusters with a bucket, and records in them whose bytes can be computed again."""
+"""Clusters with a bucket, and records whose bytes can be recomputed for comparison."""
 
 from __future__ import annotations
 

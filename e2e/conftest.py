@@ -1,7 +1,7 @@
-"""Fixtures of the end-to-end tests: one operator and one Cluster for the whole run, made as a user makes them.
+"""Fixtures of the end-to-end tests: one operator and one Cluster for the whole run, installed as a user would.
 
-Nothing here runs without `-m e2e`. The tests disturb one and the same Cluster one after the other, and every one waits
-until it is well again; what they measured is printed at the end and kept for the documentation.
+The tests run only with `-m e2e`. They disrupt the same Cluster in turn, and each waits until it is healthy again. Their
+measurements are printed at the end and saved for the documentation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The Cluster under test: where its brokers are, whom they lead, and how clients outside reach them."""
+"""The Cluster under test: its brokers' locations, its partition leaders, and its addresses for external clients."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""What the tests were given: a cluster, images, and what can be done to its machines. Read once, from the environment.
+"""The configuration of the end-to-end tests, which is read once from these environment variables.
 
-KUBECONFIG            the cluster, in which definitions, cluster roles and namespaces may be made
-E2E_IMAGE             the image of operator and brokers, as nodes know it
+KUBECONFIG            the cluster, in which CRDs, ClusterRoles and namespaces may be created
+E2E_IMAGE             the image of the operator and the brokers, by its name on the nodes
 E2E_CLIENT_IMAGE      the image of `e2e/client`
-E2E_PULL_POLICY       of both (default IfNotPresent)
-E2E_HELM_ARGUMENTS    more of them for `helm install`, separated by blanks
-E2E_HOOKS             a program that can do to nodes what the Kubernetes API cannot, see `Hooks`; may be missing
+E2E_PULL_POLICY       the pull policy of both images (default IfNotPresent)
+E2E_HELM_ARGUMENTS    additional arguments for `helm install`, separated by spaces
+E2E_HOOKS             an optional program for node operations that the Kubernetes API lacks; see `Hooks`
 E2E_S3_ENDPOINT, E2E_S3_BUCKET, E2E_S3_ACCESS_KEY, E2E_S3_SECRET_KEY
                       a bucket that pods can reach; without it tiered storage is not tested
 E2E_S3_HOST_ENDPOINT  the S3 server's address for this machine, if it differs from E2E_S3_ENDPOINT

@@ -1,4 +1,4 @@
-"""Installing the operator and the examples as docs/guides/install.md says, and taking everything away again."""
+"""Installs the operator and the examples as docs/guides/install.md describes, and uninstalls them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster under test as its administrator sees it: kubectl and helm as users call them, and reads through the API."""
+"""Administers the cluster under test by calling kubectl and helm as users do, and reads objects through the API."""
 
 from __future__ import annotations
 

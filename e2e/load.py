@@ -1,7 +1,7 @@
-"""Clients outside the cluster that write and read while something breaks, and the judgement of all they saw.
+"""External clients that write and read during a fault, and the check of their history.
 
-The producers are idempotent, with `acks=all`; the history and its checker are those of the crash tests. A delivery that
-fails finally, a client that stays stuck and any contradiction in the history fail the test.
+The producers are idempotent and use `acks=all`. The history and its checker come from the crash tests. A permanently failed
+delivery, a stuck client or any violation in the history fails the test.
 """
 
 from __future__ import annotations

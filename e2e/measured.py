@@ -1,4 +1,4 @@
-"""Seconds that a run measured: printed at its end, and kept in a file for the documentation (`e2e.outputs`)."""
+"""Collects the durations that a run measures, prints them at its end, and saves them for `e2e.outputs`."""
 
 from __future__ import annotations
 

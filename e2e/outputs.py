@@ -1,10 +1,10 @@
 """Writes kubectl output for the examples into docs/guides/install.md, and measured times into benchmarks/results.json.
 
-    python -m e2e.outputs              # both; the environment of the tests, and the operator runs, as E2E_KEEP=1 leaves it
-    python -m e2e.outputs --measured   # what the tests measured alone
+    python -m e2e.outputs              # both; needs the environment and the running operator that E2E_KEEP=1 leaves
+    python -m e2e.outputs --measured   # only the measured times
 
-Each part lies between `<!-- printed: NAME -->` and `<!-- end -->`. The examples are applied to a namespace of their own,
-`shop`, which is deleted at the end.
+Each generated part is between `<!-- printed: NAME -->` and `<!-- end -->`. The examples are applied to a separate
+namespace, `shop`, which is deleted at the end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What an administrator changes on purpose: brokers restarted under load, a Topic and a Cluster deleted."""
+"""Planned changes: broker restarts under load, and the deletion of a Topic and of a Cluster."""
 
 from __future__ import annotations
 

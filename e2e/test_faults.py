@@ -1,4 +1,4 @@
-"""What breaks a broker: every time its partitions must be written again soon, and nothing acknowledged may be lost."""
+"""After each kind of broker failure, its partitions must accept writes again soon and lose no acknowledged record."""
 
 from __future__ import annotations
 

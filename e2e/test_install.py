@@ -1,4 +1,4 @@
-"""Helm, two YAML files, and clients that know nothing of Kubernetes: real data there and back, every byte compared."""
+"""After an install with Helm and two YAML files, ordinary Kafka clients write real data and read it back unchanged."""
 
 from __future__ import annotations
 

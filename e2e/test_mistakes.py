@@ -1,6 +1,6 @@
-"""What people get wrong, taken back by `kubectl apply` of the old manifest: all is well again, and nobody touched a pod.
+"""Common mistakes can be undone with `kubectl apply` of the previous manifest, without touching any pod.
 
-Each mistake is made on one Cluster that serves. Its condition has to name the cause, and its other brokers go on.
+Each mistake is made on a running Cluster. A condition must name the cause, and the other brokers must keep serving.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The operator away, and the API server away: brokers and clients must not notice."""
+"""Brokers and clients are unaffected while the operator or the API server is unavailable."""
 
 from __future__ import annotations
 

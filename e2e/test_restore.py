@@ -1,4 +1,4 @@
-"""Cluster, volumes and cluster state are erased; from the bucket comes a Cluster with the same records and offsets."""
+"""After a Cluster, its volumes and its state are deleted, a restore from the bucket has the same records and offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kubectl scale` under load: three brokers become five and three again, while nobody loses a record or notices much."""
+"""`kubectl scale` from three brokers to five and back under load loses no record and barely disrupts clients."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Clients in pods that log in as their ServiceAccount, without a Secret.
+"""Clients in pods that authenticate as their ServiceAccount, without a Secret.
 
-Four libraries do the same work (`client/round_trip.py`). They begin before anybody has made Users for them, write and read
-while Kubernetes renews their tokens, lose a right, and must have read everything in the end. The tests share the clients,
-and belong together in this order. The renewal takes ten minutes: Kubernetes gives no tokens for less.
+Four client libraries run the same workload (`client/round_trip.py`). They start before their Users exist, keep working
+while Kubernetes renews their tokens, lose a permission, and must have read everything in the end. The tests share the
+clients and run in this order. The renewal takes ten minutes, the shortest token lifetime that Kubernetes allows.
 """
 
 from __future__ import annotations

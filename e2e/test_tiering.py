@@ -1,4 +1,4 @@
-"""A Cluster with a bucket: sealed segments move there, volumes keep little, and a new reader gets every byte back."""
+"""With a bucket, sealed segments are offloaded, volumes stay small, and a new consumer reads every byte back."""
 
 from __future__ import annotations
 

@@ -1,19 +1,18 @@
 #!/usr/bin/env python3
-"""Send real data through a broker with two unrelated clients, and compare every byte on the way out.
+"""Send real data through a broker with two independent clients, and compare every byte that comes back.
 
-The data is the package index of a Debian or Ubuntu system: tens of thousands of records of very different
-sizes. Each package becomes one record: key = package name, value = its stanza as it stands in the index,
-headers = version, section and so on, timestamp = derived from the stanza.
+The data is the package index of a Debian or Ubuntu system, which has tens of thousands of entries of very different sizes.
+Each package becomes one record. The key is the package name, the value is its stanza in the index, the headers hold fields
+such as version and section, and the timestamp is derived from the stanza.
 
-For each producer in {confluent-kafka, kafka-python} a topic is created through the admin API and filled, and
-then read by both clients, partition by partition. Offset, key, value, headers and timestamp of every record must
-be those that were sent, in the order in which they were sent to the partition. Memory stays bounded whatever the
-size of the index: the reading side compares against a second pass over the source.
+confluent-kafka and kafka-python each create and fill a topic, and both clients then read every partition. The offset, key,
+value, headers and timestamp of every record must match what was sent, in the same order. Memory use does not depend on the
+size of the index, because the readers compare with a second pass over the source.
 
     pip install confluent-kafka kafka-python
     python examples/real_data.py --bootstrap localhost:9092
 
-Exit status: 0 everything equal, 1 a difference or an error (printed), 2 no data found or wrong usage.
+The exit status is 0 if everything is equal, 1 after a difference or an error, and 2 for missing data or wrong usage.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Produce to a topic from the moment it can be reached, and say when the first record was acknowledged.
+"""Produces to a topic as soon as it is reachable, and reports when the first record was acknowledged.
 
     python first_ack.py demo-bootstrap:9092 hello
 
-Started before the cluster exists. Prints `waiting`, then `acknowledged PARTITION OFFSET EPOCH_SECONDS`, and ends; the
+Start it before the cluster exists. It prints `waiting`, then `acknowledged PARTITION OFFSET EPOCH_SECONDS`, and exits. The
 exit status is 1 after ten minutes without an acknowledgement.
 """
 

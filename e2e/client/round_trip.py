@@ -1,13 +1,13 @@
-"""A client that writes numbers to a topic and reads them back, logged in as the ServiceAccount of its pod.
+"""Writes numbers to a topic and reads them back, authenticated as the ServiceAccount of its pod.
 
     python round_trip.py confluent-kafka|aiokafka BOOTSTRAP TOPIC
 
-`RoundTrip.java` and `go/main.go` do the same with their libraries. All print a line of JSON a second,
-`{"at": EPOCH_SECONDS, "written": ACKNOWLEDGED, "read": DIFFERENT}`, and `{"error": TEXT}` for what went wrong. When
-`/data/stop` exists they write no more, and end when everything acknowledged was read, or after half a minute, with
-`"unread": NUMBER` in their last line.
+`RoundTrip.java` and `go/main.go` do the same with their libraries. Each client prints one line of JSON per second, `{"at":
+EPOCH_SECONDS, "written": ACKNOWLEDGED, "read": DIFFERENT}`, and `{"error": TEXT}` for each error. Once `/data/stop` exists,
+the client stops writing. It exits when it has read every acknowledged record or after 30 seconds, with `"unread": NUMBER`
+in its last line.
 
-The token, and the authority that signed the brokers' certificate, are in `/var/run/kafka`. The group has the topic's name.
+The token and the brokers' CA certificate are in `/var/run/kafka`. The group has the same name as the topic.
 """
 
 from __future__ import annotations

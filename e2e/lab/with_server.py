@@ -1,17 +1,18 @@
-"""Run a command beside a real server: on loopback, its data in a temporary folder, ended when the command ends.
+"""Runs a command next to a real server that listens on loopback, uses a temporary directory and stops with the command.
 
     python -m e2e.lab.with_server kubernetes COMMAND ARGUMENT...
     python -m e2e.lab.with_server s3 COMMAND ARGUMENT...
 
-The command finds an API server without nodes in KUBECONFIG, or MinIO in AWS_ENDPOINT_URL_S3, AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY and S3_BUCKET. For both, the command of the first is the second.
+The command finds an API server without nodes through KUBECONFIG, or MinIO through AWS_ENDPOINT_URL_S3, AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY and S3_BUCKET. To get both servers, nest the two invocations.
 
-A server that the environment names is used instead, and goes on afterwards: STRANDLINE_TEST_KUBECONFIG or KUBECONFIG (a
-cluster in which definitions and namespaces may be made); AWS_ENDPOINT_URL_S3. With K8S_LAB and KUBE_ASSETS the laboratory
-of `e2e/lab/run` starts the API server.
+If the environment already names a server, that server is used and left running. The variables are
+STRANDLINE_TEST_KUBECONFIG or KUBECONFIG (a cluster in which CRDs and namespaces may be created) and AWS_ENDPOINT_URL_S3.
+With K8S_LAB and KUBE_ASSETS, `e2e/lab/run` starts the API server.
 
-Programs are looked for in the folder KUBE_ASSETS and on the PATH. Those that are missing come from conda-forge, once, into
-`.cache/programs`, where micromamba is installed. Exit status 69: there is no server, and the command was not run.
+Programs are looked up in the directory KUBE_ASSETS and on the PATH. If micromamba is installed, missing programs are
+downloaded once from conda-forge into `.cache/programs`. Exit status 69 means that no server is available and the command
+was not run.
 """
 
 from __future__ import annotations

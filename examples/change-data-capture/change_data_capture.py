@@ -1,4 +1,4 @@
-"""Change a table of PostgreSQL and print each row as the change arrives; `run` starts this with all that it needs."""
+"""Change a PostgreSQL table and print each change event as it arrives. `run` starts this with its dependencies."""
 
 import atexit
 import json

@@ -1,4 +1,4 @@
-"""Take documents through three steps, the second a small language model, and find the one that answers a question."""
+"""Pass documents through three stages, one of them a small language model, and find the one that answers a question."""
 
 import argparse
 import json

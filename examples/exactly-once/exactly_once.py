@@ -1,4 +1,4 @@
-"""Book each transfer of money exactly once, although the clerk crashes: `python examples/exactly-once/exactly_once.py`."""
+"""Book each money transfer exactly once despite crashes: `python examples/exactly-once/exactly_once.py`."""
 
 import argparse
 import json

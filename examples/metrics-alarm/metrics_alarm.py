@@ -1,4 +1,4 @@
-"""Watch how fast four web servers answer, and raise an alarm: `python examples/metrics-alarm/metrics_alarm.py`."""
+"""Monitor the latency of four web servers and raise an alarm: `python examples/metrics-alarm/metrics_alarm.py`."""
 
 import argparse
 import json

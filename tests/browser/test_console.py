@@ -1,4 +1,4 @@
-"""Everyday questions, answered in the console."""
+"""Common troubleshooting tasks in the console."""
 
 from __future__ import annotations
 

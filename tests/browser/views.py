@@ -1,4 +1,4 @@
-"""Ways to find the parts of a page."""
+"""Locators for the parts of a page."""
 
 from __future__ import annotations
 

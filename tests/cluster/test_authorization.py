@@ -1,7 +1,7 @@
-"""Who lacks a right gets nothing, learns nothing and changes nothing, whatever the API; who has exactly it is served.
+"""For every API, an unauthorized client reads, learns and changes nothing, and the exact permissions are sufficient.
 
-All clients are anonymous and differ by their address: 127.0.0.1 may do nothing, and each case has another address with the
-rights that it needs, or one fewer.
+All clients are anonymous and differ only by address. 127.0.0.1 has no permissions. Each case has its own address, with all
+the permissions that it needs or with one missing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a broker does beside answering requests: all of it begins again after a failure."""
+"""Every background task of a broker restarts after a failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What brokers keep in the bucket besides segments, and remove from it: on three real brokers over a directory."""
+"""Three real brokers store topic manifests and group offsets in a directory bucket, and remove them again."""
 
 from __future__ import annotations
 

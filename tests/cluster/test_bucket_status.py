@@ -1,4 +1,4 @@
-"""The Cluster's status says how the bucket of three brokers is, and Events tell when that changes."""
+"""The Cluster's status reports the health of the bucket, and Events report its changes."""
 
 from __future__ import annotations
 

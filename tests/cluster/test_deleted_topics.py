@@ -1,4 +1,4 @@
-"""Topics that are deleted, made anew, brought back and erased, with a broker that serves them and a bucket."""
+"""Deleting, recreating, undeleting and purging topics, with a running broker and a bucket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three brokers whose disks fill while the bucket is away: who is slowed down, then refused, and the way back."""
+"""When disks fill during a bucket outage, producers are throttled, then rejected, and recover afterwards."""
 
 from __future__ import annotations
 

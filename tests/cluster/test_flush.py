@@ -1,4 +1,4 @@
-"""A flush on three real brokers: what it brings into the bucket, what it survives, and what it reports."""
+"""A flush on three real brokers: the data that it uploads, the failures that it survives, and its report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker whose disk is full: who leads meanwhile, who is waited for, and that it comes back."""
+"""A broker with a full disk gives up leadership, does not delay producers, and recovers."""
 
 from __future__ import annotations
 

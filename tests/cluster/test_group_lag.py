@@ -1,4 +1,4 @@
-"""How far groups are behind, as their coordinator tells it."""
+"""Consumer group lag as the group coordinator reports it."""
 
 from __future__ import annotations
 

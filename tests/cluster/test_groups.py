@@ -1,4 +1,4 @@
-"""Groups on real brokers, with a client that speaks every version."""
+"""Consumer groups on real brokers, in every version of the group APIs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a cluster does while nothing happens to it."""
+"""The background work of an idle cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker that leaves the cluster: it retires when nothing names it, and stays retired whatever happens to it."""
+"""A leaving broker retires once nothing references it, and stays retired whatever happens to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker's life: clean stops, crashes, stores that are away, disks that fail, topics that go."""
+"""A broker through clean stops, crashes, store outages, disk failures and topic deletions."""
 
 from __future__ import annotations
 

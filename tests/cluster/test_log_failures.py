@@ -1,4 +1,4 @@
-"""A log that fails under a running broker, and what the others may still believe of it."""
+"""A log fails on a running broker, and the cluster stops relying on any records that it lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first requests for a partition: whoever comes before its leader has opened the log waits, in the order of coming."""
+"""Requests that arrive before the leader has opened a new partition's log wait, and are served in order."""
 
 from __future__ import annotations
 

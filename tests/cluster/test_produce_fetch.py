@@ -1,4 +1,4 @@
-"""Produce and fetch through a whole broker: bursts, long polls, sessions, refusals."""
+"""Produce and Fetch through a whole broker: bursts, long polls, sessions and errors."""
 
 from __future__ import annotations
 

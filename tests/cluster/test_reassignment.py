@@ -1,4 +1,4 @@
-"""Reassignment, another number of replicas, and preferred leaders, with brokers that really copy."""
+"""Reassignments, replication factor changes and preferred leader elections on real brokers."""
 
 from __future__ import annotations
 

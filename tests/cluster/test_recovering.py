@@ -1,4 +1,4 @@
-"""An unclean election of a replica that lacks what is in the bucket, on real brokers: nothing that is there is lost."""
+"""An unclean election of a replica that lacks uploaded records loses nothing that is in the bucket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replication between real brokers: copying, acknowledgement, failover, rejoining, handing over."""
+"""Replication between real brokers: fetching, acknowledgement, failover, rejoining the ISR and leadership handover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What replication promises when replicas come late, differ, or die while somebody waits."""
+"""Replication guarantees when replicas lag, diverge or fail while a request is waiting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower catches up no faster than allowed, and holds nobody else back: by Kafka's throttles (KIP-73), and without."""
+"""A follower that catches up keeps to its rate limit and delays no other traffic, with and without KIP-73 throttles."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions over real brokers: whatever happens to their coordinator, all partitions end them in the same way."""
+"""A transaction has the same outcome in all partitions, whatever happens to its coordinator."""
 
 from __future__ import annotations
 

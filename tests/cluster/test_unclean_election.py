@@ -1,4 +1,4 @@
-"""An election outside the ISR, with brokers that really copy: never by itself, and with all that follows where allowed."""
+"""A replica outside the ISR is elected only if the topic allows unclean elections."""
 
 from __future__ import annotations
 

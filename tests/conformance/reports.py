@@ -1,10 +1,12 @@
-"""What a run said, and what it should have said: JUnit reports, allow-lists, findings. Pure but for reading files.
+"""Compares the JUnit reports of a run with the allow-lists and findings. Apart from reading files, this module is pure.
 
-An allow-list names the tests that are expected to pass, one `id` per line. A findings page names every other test, each
-under a heading with the cause: list items that start with the id in backticks, where `*` stands for anything. A heading
-that ends with `(later)` names something that is known to be missing and planned, one that ends with `(factor 3)` what is
-only so with three brokers. A heading that contains `(race)` names tests that pass or fail by chance, because of a race in
-the suite or its client. Such a test never fails the run and never counts as passed.
+An allow-list names the tests that must pass, one id per line. A findings page lists every other test under a heading that
+states the cause. Each list item starts with the id in backticks, where `*` is a wildcard.
+
+- A heading that ends with `(later)` describes a planned feature.
+- A heading that ends with `(factor 3)` applies only with three brokers.
+- A heading that contains `(race)` lists tests that pass or fail by chance, because of a race in the suite or its client.
+  Such a test never fails the run and never counts as passed.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""`make conformance`: run the foreign suites against `strandline dev` and hold them against what is expected of them.
+"""`make conformance`: runs third-party test suites against `strandline dev` and compares them with the expected results.
 
     python -m tests.conformance.run [SUITE...] [--factor 3] [--update] [--jobs N]
 
-Each suite runs in a process of its own, in the environment of `sources`, with a cluster of its own. The totals come from
-the suites' own reports: a test that was skipped, could not be set up or was not collected counts as not passed. No
-test runs twice. Exit status 1: a test of an allow-list did not pass, or one that did not pass has no cause in the findings.
-`--update` rewrites the allow-lists from what passed, and the tables of docs/testing.md.
+Each suite has its own process, cluster and environment (see `sources`). The totals come from the suites' own reports. A
+test that was skipped, failed in setup or was not collected counts as not passed, and no test runs twice. The exit status is
+1 if a test on an allow-list did not pass, or if the findings do not explain a test that did not pass. `--update` rewrites
+the allow-lists and the tables of docs/testing.md.
 
 With `--factor 3` the suites' clusters have three brokers, and their topics three replicas.
 """

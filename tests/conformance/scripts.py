@@ -1,6 +1,7 @@
-"""Scripts of our own over clients that publish no tests: kcat (one shell script per test) and kafkajs (Node's test runner).
+"""Our own scripts for clients that publish no tests: kcat (one shell script per test) and kafkajs (Node's test runner).
 
-They run against one cluster with a plain, a TLS and two SASL listeners; its addresses and files are in the environment.
+They run against one cluster with a plaintext, a TLS and two SASL listeners. Environment variables hold its addresses and
+files.
 """
 
 from __future__ import annotations

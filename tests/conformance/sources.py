@@ -1,8 +1,8 @@
-"""Sources of the suites and the environments they run in, all below `.cache/conformance` and nothing of it in git.
+"""Downloads the suites and builds their environments, in `.cache/conformance`.
 
-A suite's tests come from its published source distribution, through pip. Packages that leave their tests out are run
-from the source tree of the same release, if somebody has put that at `sources/NAME-VERSION` (or below the folder that
-CONFORMANCE_SOURCES names); else they are reported as not run.
+A suite's tests come from its published source distribution, through pip. If that omits the tests, the source tree of the
+same release must be placed at `sources/NAME-VERSION`, or below the directory in CONFORMANCE_SOURCES. Otherwise the suite is
+reported as not run.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The foreign suites: where each comes from, what it needs, and which of its tests talk to a broker.
+"""The third-party test suites, with the source and requirements of each, and the tests that need a broker.
 
-A suite is run as its authors published it. `ours` names what stands in, from outside, for what it would start by itself
-(a broker in a container, a Kafka distribution): a pytest plugin of `plugins/`, or nothing for scripts of our own.
+Each suite runs unmodified. `ours` names the pytest plugin in `plugins/` that replaces the broker that the suite would
+start, such as a container or a Kafka distribution. Our own scripts need no plugin.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How long the partitions of a topic went without an acknowledged write, from a history that is still being filled."""
+"""Measures how long each partition of a topic had no acknowledged write, while the history is still being recorded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An idempotent producer and a follower on aiokafka, each in a thread of its own, filling the same history as others."""
+"""An idempotent aiokafka producer and a tailing consumer. Each has its own thread and records into the shared history."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Badly behaved clients, they send garbage, stall, lie about sizes, ask for much, never read.
+"""Misbehaving clients that send garbage, stall, declare false sizes, request huge responses or never read.
 
     python -m tests.crash.bad_neighbours 127.0.0.1:9092,127.0.0.1:9093 --seconds 10
 
-`neighbours` starts this beside ordinary clients. Each is a process, ends by itself and tells, in JSON, what it did and how
-the brokers answered. It talks to brokers on 127.0.0.1 only, from 127.0.0.2, so that limits of one address are its own.
+`neighbours` runs them next to ordinary clients. Each is a process that exits by itself and reports its requests and the
+brokers' responses as JSON. It connects only to 127.0.0.1, from 127.0.0.2, so that it has its own per-address limits.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What the cluster store of a `strandline dev` says right now. For tests that need to know who leads.
+"""Reads the current state from the cluster store of `strandline dev`, for tests that need to find a leader.
 
-Reads the SQLite file directly and read-only: a look must neither wait for a writer nor write anything itself.
+It opens the SQLite file directly and read-only, because a query must neither wait for a writer nor write anything.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What faults need of a network whose links can be cut; `netns` has the one that is real."""
+"""The interface of a network whose links faults can cut. `netns` implements it."""
 
 from __future__ import annotations
 

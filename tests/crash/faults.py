@@ -1,7 +1,7 @@
-"""What a nemesis can do to a cluster. Each fault is a function of (site, rng) that does it, and says how it is undone.
+"""The faults that a nemesis can inject. Each is a function of (site, rng) that applies the fault and returns its undo.
 
-A fault returns None when it cannot be done right now (nobody runs, another fault is in the way); the nemesis then picks
-another one. `KINDS` groups the faults under the names that the command line takes.
+A fault returns None if it is not possible now, for example because no broker runs or another fault conflicts with it. The
+nemesis then picks another one. `KINDS` groups the faults by their names on the command line.
 """
 
 from __future__ import annotations

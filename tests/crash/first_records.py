@@ -1,10 +1,10 @@
-"""The first records of new topics, by real clients that never retry.
+"""Checks that real clients without retries lose none of the first records of a new topic.
 
     python -m tests.crash.first_records --brokers 1 3
 
-As soon as a topic is there for a client, the client writes to it, with retries off: every record has to arrive. Three ways
-to make topics: one CreateTopics after the other, one CreateTopics for all of them with several partitions each, and asking
-for metadata. A last part pipelines small batches without idempotence, with retries on: none may overtake another.
+A client writes to each topic as soon as it is visible, and every record must arrive. Topics are created in three ways: by
+consecutive CreateTopics requests, by one request for many topics with several partitions each, and by auto-creation through
+Metadata. A final phase pipelines small batches with retries but without idempotence, and none may be reordered.
 """
 
 from __future__ import annotations

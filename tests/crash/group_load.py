@@ -1,6 +1,6 @@
-"""Two consumer groups beside a nemesis, on librdkafka and on aiokafka, with commits that are read back all the time.
+"""Two consumer groups for the nemesis, on librdkafka and on aiokafka, whose commits are continuously read back.
 
-Members, journals and rules are those of `rebalance_storm`; only nobody is killed here but brokers.
+The members, journals and rules come from `rebalance_storm`, but here only brokers are killed.
 """
 
 from __future__ import annotations

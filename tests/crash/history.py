@@ -1,16 +1,13 @@
-"""The history checker: what producers and readers saw, against what the log holds in the end.
+"""Checks the history of producers and consumers against the final contents of the log.
 
-Pure: a `History` is filled by the kill harness (or by a test) and `check` names every contradiction. The
-rules are those that Jepsen's Kafka analyses test, for a log with `acks=all`, idempotent producers and no
-transactions:
+The kill harness or a test fills a `History`, and the pure function `check` reports every violation. The rules are those of
+Jepsen's Kafka analyses, for `acks=all`, idempotent producers and no transactions:
 
-- an acknowledged record is in the log, once, where its acknowledgement said;
-- a record that was not acknowledged is in the log at most once; nothing is in the log that nobody sent;
-- the records of one producer in one partition are in the order in which it sent them;
-- no two acknowledgements name one offset; a record that was sent after the acknowledgement of another one
-  has the higher offset;
-- the log has no holes, and a concurrent reader sees it without skips, repetitions or records that later
-  vanish.
+- An acknowledged record is in the log exactly once, at the acknowledged offset.
+- An unacknowledged record is in the log at most once, and the log holds no record that was never sent.
+- The records of one producer in one partition are in the order in which they were sent.
+- No two acknowledgements have the same offset. A record that was sent after another was acknowledged has a higher offset.
+- The log has no gaps, and a concurrent consumer sees no skipped or repeated records and none that later vanish.
 """
 
 from __future__ import annotations

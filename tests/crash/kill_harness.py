@@ -1,11 +1,9 @@
-"""Kill a broker again and again under load, then check the history: `python -m tests.crash.kill_harness
---kills 100`.
+"""Kill a broker repeatedly under load, then check the history: `python -m tests.crash.kill_harness --kills 100`.
 
-One broker under `strandline dev`, which restarts it. Idempotent librdkafka producers with `acks=all` write
-numbered records to all partitions of one topic, a concurrent reader follows, and the broker gets `kill -9`
-at random moments, also while it recovers from the last one. In the end everything is read back and
-`history.check` judges. A fatal error of a producer and a client that stays stuck are findings too. Exit
-status 1 means findings.
+One broker runs under `strandline dev`, which restarts it. Idempotent librdkafka producers with `acks=all` write numbered
+records to all partitions of one topic while a consumer tails it. The broker gets `kill -9` at random moments, including
+during recovery. Finally, the topic is read back and passed to `history.check`. A fatal producer error or a stuck client
+also counts as a violation. The exit status is 1 if there are violations.
 """
 
 from __future__ import annotations

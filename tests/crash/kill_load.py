@@ -1,4 +1,4 @@
-"""Producers and a reader around a broker that gets killed, filling a history. Used by the crash tests."""
+"""The producers and the consumer of the crash tests, which record a history while a broker is killed."""
 
 from __future__ import annotations
 

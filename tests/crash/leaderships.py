@@ -1,4 +1,4 @@
-"""Moves leaderships by Kafka's admin requests, with kafka-python, which has them all. Answers are texts for people."""
+"""Moves leaderships with Kafka's admin requests, through kafka-python. The results are human-readable text."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What one log must hold after a crash, given what was written and acknowledged before it.
+"""A model of the records that a log must hold after a crash, given the writes and acknowledgements before it.
 
-The model knows every batch that was ever handed to the log, which of them were acknowledged (durable by the log's own
-word), and which producers are in the middle of what. `check` compares a reopened log with it, and takes over what it
-finds: from then on that is the truth, and all of it counts as acknowledged, because the log claims it to be durable.
+The model tracks every appended batch, which batches the log reported as durable, and the state of each producer. `check`
+compares a reopened log with the model and then adopts the log's contents. All of those count as acknowledged from then on,
+because the log claims that they are durable.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""A controller without processes to supervise: `python -m tests.crash.lone_controller STORE_FILE`.
+"""A standalone controller that supervises no processes: `python -m tests.crash.lone_controller STORE_FILE`.
 
-It runs over a cluster store that others use as well, until it is killed. Two controllers at once must be safe (design
-invariant 2).
+It runs on a shared cluster store until it is killed. Two concurrent controllers must be safe (design invariant 2).
 """
 
 from __future__ import annotations

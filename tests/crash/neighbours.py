@@ -1,10 +1,10 @@
-"""One client cannot stop all others: an ordinary producer and consumer, first alone, then beside bad neighbours.
+"""Checks that misbehaving clients cannot block an ordinary producer and consumer.
 
     python -m tests.crash.neighbours --seconds 30
 
-Starts `strandline dev` with three brokers on free ports. The neighbours are those of `bad_neighbours`, all at once. Prints
-latencies with and without them, the brokers' memory, what was refused, and what happened to Leases and leaders. Exit
-status 1 when a Lease or a record was lost or the ordinary clients failed.
+It starts `strandline dev` with three brokers on free ports, and runs the ordinary clients first alone and then next to all
+clients of `bad_neighbours`. It prints both sets of latencies, the brokers' memory, the rejected requests, and any changes
+of Leases and leaders. The exit status is 1 if a Lease or a record was lost or an ordinary client failed.
 """
 
 from __future__ import annotations

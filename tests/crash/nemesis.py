@@ -1,9 +1,9 @@
-"""Torment a cluster of several brokers under load, then check everything: `python -m tests.crash.nemesis --minutes 30`.
+"""Inject random faults into a cluster under load, then check it: `python -m tests.crash.nemesis --minutes 30`.
 
-`strandline dev --brokers 3`, topics with three replicas and `min.insync.replicas=2`. Faults are drawn at random (`faults`)
-while producers and consumers of two clients go on (`nemesis_load`). In the end the faults stop, every partition must
-get its leader and a full ISR again, all records are read back, the brokers are stopped, and the replicas' files are
-compared. `history.check`, `seen_records` and `storm_check` judge. Exit status 1 means findings.
+The cluster is `strandline dev --brokers 3`, with three replicas per partition and `min.insync.replicas=2`. Faults from
+`faults` are injected while the clients of `nemesis_load` run. After the last fault, every partition must regain a leader
+and a full ISR. All records are then read back, the brokers are stopped, and the replicas' files are compared.
+`history.check`, `seen_records` and `storm_check` check the results. The exit status is 1 if there are violations.
 """
 
 from __future__ import annotations

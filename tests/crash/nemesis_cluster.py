@@ -1,6 +1,6 @@
-"""The cluster that a nemesis torments: `strandline dev` with fixed ports, so that it can be killed and started again.
+"""The cluster of a nemesis run: `strandline dev` with fixed ports, so that it can be killed and restarted.
 
-Nothing here waits for a broker that is down: with several faults at once that may be what was asked for.
+No method waits for a broker that is down, because a concurrent fault may be keeping it down on purpose.
 """
 
 from __future__ import annotations

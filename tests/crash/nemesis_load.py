@@ -1,8 +1,8 @@
-"""Everything that reads and writes while a nemesis is at work: two topics, two groups, librdkafka and aiokafka at once.
+"""The workload of a nemesis run, which uses librdkafka and aiokafka at the same time.
 
-- `nemesis`: `acks=all`, idempotent, by librdkafka and aiokafka; followed by both, and read again and again;
-- `nemesis-acks-1`: acknowledged by leaders alone; what is lost there is counted;
-- `nemesis-groups`: read by groups that commit (`group_load`).
+- `nemesis` is written by idempotent `acks=all` producers of both libraries, tailed by both, and repeatedly reread.
+- `nemesis-acks-1` is acknowledged by the leader alone, and its lost records are counted.
+- `nemesis-groups` is read by consumer groups that commit offsets (`group_load`).
 """
 
 from __future__ import annotations

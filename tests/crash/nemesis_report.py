@@ -1,4 +1,4 @@
-"""What a nemesis run did and found, for people: a line per fault while it runs, a summary at its end."""
+"""Prints the report of a nemesis run: one line per fault, and a final summary."""
 
 from __future__ import annotations
 

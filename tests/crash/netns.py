@@ -1,8 +1,8 @@
-"""A network of its own for a few brokers: one network namespace each, on a bridge in a namespace of its own.
+"""An isolated network in which each broker has a network namespace, connected by a bridge in another namespace.
 
-Needs root and iproute2, and nothing else: a direction of a link is cut by giving the sender a wrong hardware address for
-the receiver, so that what it sends reaches nobody and no error comes back, as with a broken switch. The bridge and every
-broker are at PREFIX.1 and PREFIX.10 upwards; the host reaches them through its own end at PREFIX.2. Closing removes all.
+It needs only root and iproute2. One direction of a link is cut by giving the sender a wrong MAC address for the receiver,
+so packets are dropped silently, as by a broken switch. The bridge is at PREFIX.1, the host at PREFIX.2, and the brokers
+start at PREFIX.10. Closing the network removes everything.
 """
 
 from __future__ import annotations

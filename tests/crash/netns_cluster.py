@@ -1,8 +1,8 @@
-"""Cut brokers off under load, then check everything: `python -m tests.crash.netns_cluster --minutes 10`. Needs root.
+"""Partition the network under load, then check the cluster: `python -m tests.crash.netns_cluster --minutes 10`.
 
-As `nemesis`, with every broker in a network namespace of its own (`netns`): links are cut in both directions or in one,
-between brokers or to clients as well, and healed; links become slow; other faults come on top. The cluster store is a file
-on the host and stays in reach. Exit status 1 means findings.
+This is `nemesis` with each broker in its own network namespace (`netns`), so it needs root. In addition to the other
+faults, links between brokers and to clients are slowed, cut in one or both directions, and healed. The cluster store is a
+file on the host and stays reachable. The exit status is 1 if there are violations.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""`strandline dev` with every broker in a network namespace of its own; arguments as JSON, see `NetnsDev`.
+"""Runs `strandline dev` with each broker in its own network namespace. The arguments are JSON; see `NetnsDev`.
 
-The supervisor, the controller and the store stay on the host: what is cut are brokers from each other and from clients.
-Everything but the commands and addresses of the brokers is `strandline dev`'s own.
+The supervisor, the controller and the store stay on the host, so faults separate brokers only from each other and from
+clients. Only the brokers' commands and addresses differ from an ordinary `strandline dev`.
 """
 
 from __future__ import annotations

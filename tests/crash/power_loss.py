@@ -1,9 +1,9 @@
-"""One seed of life and death: a random workload on a broker's logs, interrupted by crashes, checked after each.
+"""Runs a random workload on a broker's logs, interrupts it with crashes, and checks the logs after each one.
 
-A `World` holds what survives a crash: the simulated disk and the model of what must be on it. A `Session` is one
-process: a LogManager, the logs it opened, and the flusher's work in between its two halves (captured, then finished
-while appends go on). `run_seed` lets several sessions follow each other on one disk; each ends by a clean stop, by
-`kill -9` (the page cache stays) or by a power failure at a random step, often inside an operation.
+A `World` holds the state that survives a crash: the simulated disk and the model of its required contents. A `Session` is
+one process, with a LogManager, its open logs, and the syncs that the flusher has captured but not yet finished. `run_seed`
+runs several sessions on one disk. Each ends with a clean stop, with `kill -9` (which keeps the page cache), or with a power
+failure at a random step, often inside an operation.
 
 Most sessions queue their file changes, as a broker does. The steps then run, and their results are applied, at random later
 times, and the pool of spare files is often empty.

@@ -1,9 +1,9 @@
-"""Real records, as many as wanted: what lies on this machine, read once, and remembered by digests.
+"""Generates any number of records from real files on this machine, and identifies each by a digest.
 
-The package index of a Debian or Ubuntu system comes first, one stanza a record, then the files below some folders, in
-pieces: programs, texts, tables, of very different sizes and entropy. Nothing is made up, and nothing comes twice before
-all of it came once; `Source.repeats` says how often it did. 128 bits of BLAKE2b stand for the bytes of a record (key and
-value), so a reader needs neither the source again nor the memory for it.
+The first records are the stanzas of the Debian or Ubuntu package index. The rest are pieces of the files in some
+directories, which vary widely in size and entropy. No record repeats until the source is exhausted, and `Source.repeats`
+counts the repetitions. A 128-bit BLAKE2b digest of the key and value identifies a record, so a reader does not need to keep
+the source.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""Consumers that join, leave and die at random while the broker is killed: `python -m tests.crash.rebalance_storm
---minutes 10 --consumers 200`.
+"""Churn consumer groups while the broker is killed: `python -m tests.crash.rebalance_storm --minutes 10 --consumers 200`.
 
-One broker under `strandline dev`. A steady idempotent producer writes to several topics. Consumers (librdkafka
-with `range` and `cooperative-sticky`, aiokafka with `range`, some static members) live in worker processes:
-they leave gracefully one by one and die together when their process gets SIGKILL; the broker gets it too.
-In the end nobody leaves any more, all groups must become stable, own every partition once, read and commit
-everything, and become empty when all members leave; `storm_check` judges what was seen on the way. Exit status
-1 means findings.
+One broker runs under `strandline dev`, and an idempotent producer writes steadily to several topics. The consumers use
+librdkafka with `range` and `cooperative-sticky`, and aiokafka with `range`. Some are static members. They run in worker
+processes, leave gracefully one at a time, and die together when their process gets SIGKILL, as the broker also does.
+
+When the churn stops, every group must become stable, assign each partition once, read and commit everything, and become
+empty after its members leave. `storm_check` checks the history. The exit status is 1 if there are violations.
 """
 
 from __future__ import annotations

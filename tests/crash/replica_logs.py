@@ -1,7 +1,7 @@
-"""Compares the logs of all replicas after a clean stop: below the high watermark they must be the same, byte for byte.
+"""Checks after a clean stop that the logs of all replicas are identical below the high watermark.
 
-Pure but for reading files. Batches are compared, not segments: each replica rolls its segments by itself. A batch that is
-wrong in itself (checksum, magic, an offset that does not follow) is a finding of its replica.
+It compares batches instead of segments, because each replica rolls its segments independently. A batch with a wrong
+checksum, magic byte or offset is reported for its own replica. Apart from reading files, this module is pure.
 """
 
 from __future__ import annotations

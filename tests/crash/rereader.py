@@ -1,4 +1,4 @@
-"""A consumer that reads a topic from its beginning to its end, again and again, for as long as it is let."""
+"""A consumer that repeatedly reads a topic from beginning to end until it is stopped."""
 
 from __future__ import annotations
 

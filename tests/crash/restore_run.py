@@ -1,10 +1,9 @@
-"""Everything is lost but the bucket: `python -m tests.crash.restore_run --mb 100`.
+"""Restore a cluster from nothing but its bucket: `python -m tests.crash.restore_run --mb 100`.
 
-Three brokers under `strandline dev`, with a bucket outside their directory. librdkafka writes real records
-(`real_records`), and groups commit offsets in the middle and at the end. When segments and offsets are in the bucket
-everything stops, and the directory with all volumes and the cluster store is deleted. `strandline tier restore` makes a
-new one; it is started, and every restored record is compared by its digest, every committed offset, and what is written
-then. Exit status 1 means that something was not as it must be.
+Three brokers run under `strandline dev`, with a bucket outside the data directory. librdkafka writes real records
+(`real_records`), and groups commit offsets halfway and at the end. Once segments and offsets are uploaded, the cluster
+stops and its data directory is deleted. `strandline tier restore` creates a new one. The run starts it and checks the
+digest of every restored record, every committed offset, and new writes. The exit status is 1 if a check fails.
 """
 
 from __future__ import annotations

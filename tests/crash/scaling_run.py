@@ -1,10 +1,9 @@
-"""More brokers, and fewer again, under load: `python -m tests.crash.scaling_run`.
+"""Scale a cluster up and down under load: `python -m tests.crash.scaling_run`.
 
-`strandline dev` goes from 3 to 5, 3, 2 and 3 brokers by `strandline scale --wait`. Meanwhile the clients of `nemesis_load`
-write and read. In the middle of the steps a leader is killed, the bucket goes away for a while, and the supervisor is
-killed with the controller in it. In the end all is read back, the brokers are stopped, and the replicas' files are
-compared. Exit status 1 means findings: a record that was lost, came twice or out of order, a step that did not end, or
-replicas that differ.
+`strandline scale --wait` takes `strandline dev` from 3 brokers to 5, 3, 2 and 3 while the clients of `nemesis_load` run.
+During these steps a leader is killed, the bucket is temporarily unavailable, and the supervisor is killed with its
+controller. Finally, all records are read back, the brokers are stopped, and the replicas' files are compared. The exit
+status is 1 if a record was lost, duplicated or reordered, if a step did not finish, or if replicas differ.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What readers saw, checked while they read: for readers that read the same records again and again. Pure.
+"""Checks records as they are read, for consumers that read the same offsets repeatedly. This module is pure.
 
-One value per offset is kept for all readers. A pass is one walk of one reader through one partition; within it offsets
-follow each other without a gap.
+One value per offset is stored for all consumers. A pass is one consumer's scan of one partition, and its offsets must be
+consecutive.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Group members on aiokafka: all of one `storm_worker` process in one event loop."""
+"""Group members on aiokafka. All members of one `storm_worker` process share an event loop."""
 
 from __future__ import annotations
 

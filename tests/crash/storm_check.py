@@ -1,15 +1,15 @@
-"""The rules of a rebalance storm: what producers, members of groups and probes saw, and what contradicts them.
+"""Checks the history of the producers, group members and probes of a rebalance storm.
 
-Pure: a `StormHistory` is filled from the journals of `storm_worker` (or by a test) and `check` names every
-contradiction. All times are seconds of one monotonic clock. A committed offset is a register with one value
-per group and partition, so a read is right when some commit could have left that value there: one that began
-before the read ended, and that no acknowledged commit replaced for certain before the read began.
+A `StormHistory` is filled from the journals of `storm_worker` or by a test, and the pure function `check` reports every
+violation. All times are seconds on one monotonic clock. A committed offset is a register per group and partition. A read is
+valid if it returns the value of a commit that began before the read ended, and that no acknowledged commit had definitely
+replaced before the read began.
 
-- what was produced is delivered to every group at least once, what is delivered is what was produced there;
-- probes (fresh clients, also after each kill) and members that take a partition over read a right value;
-- an acknowledged commit is not lower than one acknowledged before it, unless its member got the partition
-  before that one was acknowledged (a rebalance lets it read again);
-- nothing committed lies above the log end, and no record waits longer for a group than the bound.
+- Every produced record is delivered to every group at least once, and every delivered record was produced at that offset.
+- Probes (new clients, also run after each kill) and members that take over a partition read a valid offset.
+- An acknowledged commit is not lower than an earlier one, unless its member got the partition before the earlier commit was
+  acknowledged. A rebalance then lets the member reread records.
+- No committed offset exceeds the log end offset, and no record waits for a group longer than the limit.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What a rebalance storm does to and asks of a cluster: its producer, its probes, its meter of the broker.
+"""The producer, the probes and the broker measurements of `rebalance_storm`.
 
-Used by `rebalance_storm`. Every question is asked by a client made for it, so no client's memory answers.
+Every query uses a new client, so that no result comes from a client's cache.
 """
 
 from __future__ import annotations

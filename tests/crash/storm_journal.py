@@ -1,7 +1,7 @@
-"""What the members of a storm's groups write down, and its way back into a `StormHistory`.
+"""Writes the journals of a storm's group members, and reads them into a `StormHistory`.
 
-One JSON array per line: `[event, time, consumer, ...]`; a journal is written with one system call per line,
-so that it is whole up to the moment in which its process is killed.
+Each line is a JSON array, `[event, time, consumer, ...]`. A line is written with one system call, so the journal is
+complete up to the moment when its process is killed.
 
 | event | further fields |
 |---|---|

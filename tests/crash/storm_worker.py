@@ -1,9 +1,8 @@
-"""A process full of group members: `python -m tests.crash.storm_worker SPEC`, started by `rebalance_storm`.
+"""A process with many group members: `python -m tests.crash.storm_worker SPEC`, started by `rebalance_storm`.
 
-SPEC is a `WorkerSpec` as JSON. Members live for a random time, leave, pause and come back; to die, the
-whole process gets SIGKILL. On standard input it takes `calm` (nobody leaves any more) and `finish` (everybody
-leaves for good, the process ends); it ends at once when the input is closed. Everything that members see and
-do goes to a journal (`storm_journal`).
+SPEC is a `WorkerSpec` as JSON. Each member stays for a random time, leaves, pauses and rejoins. To simulate member crashes,
+the whole process gets SIGKILL. Standard input accepts `calm` (members stop leaving) and `finish` (all members leave and the
+process exits). The process exits immediately when its input closes. All events go to a journal (`storm_journal`).
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Real input through both tiers: `python -m tests.crash.tiering_run --mb 3000`.
+"""Send real data through both storage tiers: `python -m tests.crash.tiering_run --mb 3000`.
 
-Three brokers under `strandline dev`, with a bucket, small segments and little local retention. librdkafka writes real
-records (`real_records`); the brokers' disks are measured all the while. Then the brokers are started again, so that no
-cache is warm, a new consumer group reads everything from offset 0, and every record is compared by its digest.
+Three brokers run under `strandline dev`, with a bucket, small segments and short local retention. librdkafka writes real
+records (`real_records`) while the brokers' disk usage is sampled. The brokers then restart to empty their caches. A new
+consumer group reads everything from offset 0, and the digest of every record is checked.
 
-What came from the bucket is shown twice. Records below the first offset that any replica has on its disk, when the reading
-begins, can come from nowhere else: at least 95 % of what is read must be such. And the bucket's counters (bytes of GETs,
-between the first fetch and the last one) must show at least as many; what they show above is chunks that were read ahead,
-read again or brought more than was asked for. In the end records are looked up by their time. Exit status 1 means that
-something was not as it must be.
+Two checks show that the records came from the bucket. At least 95 % of the data must be below the lowest offset that any
+replica has on disk when reading starts. The bucket's counters must also show at least that many bytes of GETs between the
+first and the last fetch. Any excess comes from read-ahead, repeated reads and partly used chunks. Finally, records are
+looked up by timestamp. The exit status is 1 if a check fails.
 """
 
 from __future__ import annotations

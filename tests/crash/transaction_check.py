@@ -1,15 +1,15 @@
-"""The rules of transactions: what their clients did and read, and what contradicts it.
+"""Checks the history of transactional clients.
 
-Pure: a `TransactionHistory` is filled from the journals of `transaction_worker` (or by a test), and `check` names every
-contradiction. Writers write transactions to several partitions of one topic; copiers read it with `read_committed` and
-write each record again to the same partition of another topic, their offsets in the same transaction.
+A `TransactionHistory` is filled from the journals of `transaction_worker` or by a test, and the pure function `check`
+reports every violation. Writers write transactions to several partitions of one topic. Copiers read that topic with
+`read_committed` and write each record to the same partition of another topic, with their offsets in the same transaction.
 
-- Of a transaction whose commit was confirmed each record is there once, in the order in which it was sent; of one that
-  was aborted none is; of one whose end nobody heard all are there or none.
-- The copy of a partition equals the original: nothing is missing, repeated, or in another order.
-- A reader with `read_committed` that begins anywhere sees what a reader sees in the end, and nothing else.
-- A producer whose successor is ready commits nothing any more.
-- The committed offsets of a group never fall.
+- Each record of a committed transaction appears once and in order. No record of an aborted transaction appears. A
+  transaction with an unknown outcome appears completely or not at all.
+- The copy of a partition equals the original, without missing, duplicated or reordered records.
+- A `read_committed` consumer that starts at any offset sees exactly the records that the final read sees.
+- A producer commits nothing after its successor is initialized.
+- The committed offsets of a group never decrease.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""One client with a transactional id: `python -m tests.crash.transaction_worker SPEC`, started by `transactions`.
+"""One transactional client: `python -m tests.crash.transaction_worker SPEC`, started by `transactions`.
 
-SPEC is a `ClientSpec` as JSON. A writer writes transactions to random partitions; a copier is a member of a group that
-copies them record by record to another topic, its offsets in the same transactions. Both abort some. They treat errors as
-librdkafka's documentation says: try again, abort, or end; then the harness starts the next process. On standard input they
-take `finish`, and end at once when the input is closed. What they do goes to a journal (`storm_journal.Journal`), one line
-before and one after each request, so that the history is whole when the process is killed:
+SPEC is a `ClientSpec` as JSON. A writer writes transactions to random partitions. A copier is a group member that copies
+those records to another topic, with its offsets in the same transactions. Both abort some transactions. On an error they
+retry, abort or exit, as librdkafka's documentation prescribes, and the harness replaces a process that exits. They accept
+`finish` on standard input, and exit immediately when it closes. They write a line to a journal (`storm_journal.Journal`)
+before and after each request, so that the history is complete when the process is killed:
 
 | event | further fields |
 |---|---|

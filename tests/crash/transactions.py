@@ -1,13 +1,13 @@
-"""Transactions under random kills and pauses of brokers and clients: `python -m tests.crash.transactions --minutes 5`.
+"""Run transactions while brokers and clients are killed and paused: `python -m tests.crash.transactions --minutes 5`.
 
-Three brokers and a topic with three replicas. Writers write transactions to it; a group of copiers copies it to another
-topic with its offsets in the same transactions; readers begin at random places again and again. Brokers and clients are
-killed, and paused for up to longer than their Lease or their transaction lasts; a paused client may get a successor, which
-it meets when it wakes. When the faults are over, every transaction must end and everything be copied;
-`transaction_check` judges what was seen. Exit status 1 means findings.
+Writers write transactions to a topic with three replicas on three brokers. A group of copiers copies it to another topic,
+with its offsets in the same transactions, and readers repeatedly start at random offsets. A pause can outlast a broker's
+Lease or a client's transaction timeout, and a paused client may be replaced before it resumes. After the last fault, every
+transaction must complete and every record must be copied. `transaction_check` checks the history. The exit status is 1 if
+there are violations.
 
-With `--tiered`, all but the newest records are read from the bucket. `--system kafka` does the same to Apache Kafka, which
-shows whether a finding is one of the product or of this program.
+With `--tiered`, all but the newest records are read from the bucket. `--system kafka` runs against Apache Kafka, which
+shows whether a violation comes from the product or from this program.
 """
 
 from __future__ import annotations

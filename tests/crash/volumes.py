@@ -1,7 +1,7 @@
-"""A small file system of its own for each broker, so that one can be filled: ext4 in a file behind a loop device.
+"""Gives each broker a small file system that a test can fill: ext4 in a file on a loop device.
 
-Needs root and loop devices; `available` says whether there are any. ext4's `lost+found` lies in the broker's data
-directory, as it does on many volumes in Kubernetes.
+It needs root and loop devices, which `available` checks. ext4's `lost+found` is in the broker's data directory, as on many
+Kubernetes volumes.
 """
 
 from __future__ import annotations

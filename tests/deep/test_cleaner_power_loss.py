@@ -1,7 +1,7 @@
-"""Power failures at every step of a cleaning: nothing of use is lost, nothing deleted comes back.
+"""A power failure at any step of a cleaning loses no live record and resurrects no deleted one.
 
-A log is filled on a simulated disk and cleaned; the machine stops before each single operation of that, in several
-ways of what the disk keeps. After each the log is opened again and compared with what was written.
+The tests fill and clean a log on a simulated disk, and cut the power before each disk operation, with several outcomes for
+the unsynced data. They then reopen the log and compare it with the written records.
 """
 
 from __future__ import annotations

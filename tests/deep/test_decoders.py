@@ -1,4 +1,4 @@
-"""Every target with damaged seeds and with noise; `tests.fuzz.run` searches much further."""
+"""Runs every fuzz target on mutated seeds and random bytes. `tests.fuzz.run` searches much further."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules hold in small worlds, and each one that is switched off is missed at once. `make model` runs the large ones."""
+"""Model-checks small configurations, with all rules and with each rule disabled. `make model` runs the large ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A partition moves while producers write: whole brokers in virtual time, on disks that need longer for more bytes."""
+"""Producer latency during a partition move, on virtual time and with disks whose latency grows with the bytes written."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""No acknowledged record is lost to a power failure, and the checker would notice.
+"""A power failure loses no acknowledged record, and the checker would detect a loss.
 
 `STRANDLINE_SEEDS` overrides the number of seeds at full depth. A failure names its seed, and
 `python -m tests.crash.power_loss SEED` repeats it.
 
-The second half breaks the log on purpose, one promise at a time, and demands that the checker finds it.
+The second half of this module breaks one guarantee of the log at a time, and requires the checker to detect it.
 """
 
 from __future__ import annotations

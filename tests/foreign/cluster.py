@@ -1,4 +1,4 @@
-"""What the foreign tests share: real records, topics, and how to run a foreign program with its output shown."""
+"""Helpers for the tests with third-party clients: real records, topics, and running a program with its output shown."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Foreign programs against a running broker: kcat, and the command-line tools of Apache Kafka.
+"""Runs kcat and Apache Kafka's command-line tools against a running broker.
 
-`pytest tests/foreign -m foreign` starts `strandline dev` with one broker. STRANDLINE_FOREIGN_SYSTEM=kafka starts
-Apache Kafka instead (to test the tests); STRANDLINE_BOOTSTRAP=host:port uses a running cluster. Without
-`-m foreign` nothing here is even imported. With FOREIGN_FACTOR=3 there are three brokers, and three replicas of
-every topic. `-rP` shows what every program said.
+`pytest tests/foreign -m foreign` starts `strandline dev` with one broker. STRANDLINE_FOREIGN_SYSTEM=kafka starts Apache
+Kafka instead, to validate the tests, and STRANDLINE_BOOTSTRAP=host:port uses a running cluster. FOREIGN_FACTOR=3 selects
+three brokers and three replicas. `-rP` shows each program's output. Without `-m foreign`, the test modules are not
+imported.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The examples that need more than the product, as their pages say: a model from a hub, or Java and PostgreSQL."""
+"""Runs the examples that need a downloaded model, or Java and PostgreSQL, as their READMEs describe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logins of Apache Kafka's Java clients by SASL_PLAINTEXT and SASL_SSL, and their re-authentication (KIP-368)."""
+"""Authentication and re-authentication (KIP-368) of Apache Kafka's Java clients over SASL_PLAINTEXT and SASL_SSL."""
 
 from __future__ import annotations
 

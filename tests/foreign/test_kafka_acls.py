@@ -1,4 +1,4 @@
-"""`kafka-acls.sh` and `kafka-configs.sh`: alice, a super user, gives rights, logins and quotas, and takes them back."""
+"""A super user creates and removes ACLs, credentials and quotas with `kafka-acls.sh` and `kafka-configs.sh`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Apache Kafka's command-line tools for administration: partitions, configurations, replicas, elections.
+"""Apache Kafka's administrative tools for partitions, configurations, replicas and elections.
 
-Each command is shown with what it said (`-rP`). With STRANDLINE_FOREIGN_SYSTEM=kafka the same tests run against
-Apache Kafka, so that what they expect is what Kafka does; where Strandline differs on purpose, the test says so.
+`-rP` shows each command with its output. With STRANDLINE_FOREIGN_SYSTEM=kafka the same tests run against Apache Kafka,
+which validates their expectations. A test notes where Strandline differs on purpose.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Targets of cluster objects: what a store, or a damaged copy on disk, may hand to a broker."""
+"""Fuzz targets for the cluster objects that a broker reads from the store or from a corrupt copy on disk."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Targets of what lies in a log's directory: damaged indexes, checkpoints, snapshots and segments.
+"""Fuzz targets for the files of a log: indexes, checkpoints, snapshots and segments.
 
-Small files have their decoders. Beyond those, a whole log is opened over damaged files: after an unclean stop it must
-come up, hold only what its checksums vouch for, and take appends; with damaged indexes only, every read must still be
-right.
+Besides the decoders of small files, the targets open a whole log on corrupt files. After an unclean stop, the log must
+open, hold only batches with valid checksums, and accept appends. If only indexes are corrupt, every read must still be
+correct.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Framing: two connections of one hub, fed in pieces, against the obvious model of what they should do.
+"""A fuzz target for framing, which compares two connections of one hub with a simple model.
 
-The input is a small program: each instruction lets one connection send a frame, raw bytes or a wrong
-length, lets a piece arrive, lets the peer take some bytes, or completes an answer that was put off. What
-must hold: the frames before the first fault are handled once, in order and unchanged; answers come in
-order; a fault of one connection is not the other's; nothing is left in the shared buffers at the end.
+The input is a small program. Each instruction sends a frame, raw bytes or a wrong length on one connection, delivers a
+chunk, lets the peer read some bytes, or completes a pending response. Frames before the first error must be handled once,
+in order and unchanged. Responses must stay in order, an error on one connection must not affect the other, and the shared
+buffers must be empty at the end.
 """
 
 from __future__ import annotations

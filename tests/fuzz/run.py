@@ -1,9 +1,8 @@
 """Coverage-guided fuzzing: `python -m tests.fuzz.run --seconds 60 [target]...` (needs `pip install atheris`).
 
-Each target runs in a process of its own, since the fuzzer ends its process; what it learned stays in
-`.cache/fuzz/<target>` for the next run, and an input that brings a target down is kept there as
-`crash-...`. Such an input belongs, with the repair, among the seeds of its target. Exit status 1 means
-findings.
+Each target has its own process, because the fuzzer exits the process when it finishes. The corpus is kept in
+`.cache/fuzz/<target>` for the next run, and a failing input is saved there as `crash-...`. Add such an input to the
+target's seeds together with the fix. The exit status is 1 if an input failed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Targets of segment objects: whole ones, and tails with right checksums over any content."""
+"""Fuzz targets for segment objects: whole objects, and tails with valid checksums over arbitrary content."""
 
 from __future__ import annotations
 

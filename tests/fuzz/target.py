@@ -1,8 +1,7 @@
-"""What a fuzz target is, and how it tells a defect from a refusal.
+"""The definition of a fuzz target, which distinguishes a bug from a documented rejection.
 
-A target's `decode` takes any bytes. The refusals that its decoder documents are caught in `run`; whatever
-else escapes, a failed assertion included, is a finding. `seeds` are valid inputs, so that mutation starts
-beyond the first length check.
+A target's `decode` accepts any bytes. `run` catches the exceptions that the decoder documents, and any other exception is a
+bug, including a failed assertion. `seeds` are valid inputs, so that mutations get past the first length check.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Targets of what lies in a bucket: with its checksum damaged, and with a right checksum over any content."""
+"""Fuzz targets for bucket objects, with corrupt checksums and with valid checksums over arbitrary content."""
 
 from __future__ import annotations
 

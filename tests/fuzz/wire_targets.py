@@ -1,4 +1,4 @@
-"""Targets of the wire codecs: only `DecodeError` may come out, and a length is never believed."""
+"""Fuzz targets for the wire codecs, which may raise only `DecodeError` and must never trust a length."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests need of a real API server besides the store: definitions, namespaces, raw requests."""
+"""Helpers for a real API server: CRDs, namespaces and raw requests."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Tests against a real API server: `make test-kubernetes`, which starts one for `pytest tests/kubernetes -m kubernetes`.
 
-Or STRANDLINE_TEST_KUBECONFIG or KUBECONFIG names a cluster in which namespaces and CustomResourceDefinitions may be made.
-The definitions of `crds/` are installed, and every test gets a namespace of its own that is deleted afterwards. Without
-`-m kubernetes` nothing here is even imported.
+Alternatively, STRANDLINE_TEST_KUBECONFIG or KUBECONFIG names a cluster in which namespaces and CRDs may be created. The
+CRDs of `crds/` are installed, and every test gets a temporary namespace. Without `-m kubernetes`, the test modules are not
+imported.
 """
 
 from __future__ import annotations

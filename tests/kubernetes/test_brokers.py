@@ -1,4 +1,4 @@
-"""Broker processes and a controller whose only common ground is a namespace of a real API server."""
+"""Broker processes and a controller that share only a namespace on a real API server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""KubernetesStore keeps the contract on a real API server."""
+"""KubernetesStore satisfies the store contract on a real API server."""
 
 from __future__ import annotations
 

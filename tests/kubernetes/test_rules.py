@@ -1,4 +1,4 @@
-"""The CRDs are accepted by an API server, and its CEL rules say what `strandline dev` says."""
+"""A real API server accepts the CRDs, and evaluates their CEL rules as `strandline dev` does."""
 
 from __future__ import annotations
 

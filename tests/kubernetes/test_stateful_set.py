@@ -1,4 +1,4 @@
-"""What the operator relies on when it changes the number of brokers: no write lands on a newer StatefulSet."""
+"""Scaling relies on the API server to reject a stale write to a StatefulSet."""
 
 from __future__ import annotations
 

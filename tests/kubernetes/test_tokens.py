@@ -1,4 +1,4 @@
-"""Tokens of ServiceAccounts, as a real API server signs them, and whom they let in."""
+"""Authentication with ServiceAccount tokens that a real API server has signed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rights around users' passwords, as a real API server grants them."""
+"""The RBAC permissions for the Secrets with users' passwords, on a real API server."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""What a broker does: the rules of design sections 3.2 to 3.4 on the broker's side, as functions of `Broker` values.
+"""The broker's side of design sections 3.2 to 3.4, as functions of `Broker` values.
 
-Where production has a pure function, that function is called: the transitions of the cluster contract and their rules,
-`Leadership` for what counts toward the high watermark, `LeaderEpochs`, and where a follower cuts its log. A broker is never
-seen down: it ends and starts in one step, because a broker that is down differs in nothing from one that happens to do
-nothing, and controllers may take either for dead at any time.
+The model calls the product's pure functions where they exist: the transitions of the cluster contract, `Leadership` for the
+high watermark, `LeaderEpochs`, and the follower's truncation point. A broker stops and restarts in one step, because a
+broker that is down is indistinguishable from an idle one, and a controller may declare either dead at any time.
 """
 
 from __future__ import annotations

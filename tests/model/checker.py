@@ -1,4 +1,4 @@
-"""Breadth-first search over all states of a world: nothing is missed, and the first trace found is a shortest one."""
+"""An exhaustive breadth-first search over the states of a model, so the first counterexample is a shortest one."""
 
 from __future__ import annotations
 

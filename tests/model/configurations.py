@@ -1,4 +1,4 @@
-"""The worlds that `make model` exhausts, and the small ones of every test run."""
+"""The configurations that `make model` searches exhaustively, and the small ones that the tests use."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A broker that leaves the cluster, until its volume is gone: the steps of all who take part, in every order.
+"""Models every interleaving of the steps by which a broker leaves the cluster, until its volume is deleted.
 
-One partition, which is on the leaving broker or elsewhere. Late writers place it there at any time, by old views: no write
-can test a PartitionSet and a ClusterState together. What the broker acknowledges is lost if it is removed before the
-partition has moved away. The broker's rules are the product's (`cluster.leaving`); the controller's are written down here,
-as `controller.scaling` keeps them.
+There is one partition, on the leaving broker or elsewhere. A writer with a stale view can assign it to that broker at any
+time, because no write can have preconditions on both a PartitionSet and a ClusterState. Records that the broker
+acknowledged are lost if it is removed before the partition has moved. The broker's rules come from `cluster.leaving`, and
+the controller's rules are restated from `controller.scaling`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Every rule, switched off: what the checker must then find, and how large the world must be for it.
+"""One mutant for each disabled rule, with the violation that the checker must find and the bounds that it needs.
 
-Bounds are the smallest that show the need of the rule; a larger world finds the same trace more slowly.
+The bounds are the smallest that show why the rule is needed. Larger bounds find the same trace more slowly.
 """
 
 from __future__ import annotations

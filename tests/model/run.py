@@ -1,7 +1,7 @@
-"""`make model`: exhaust every configuration with all rules on, and find the trace of every rule that is off.
+"""`make model`: searches every configuration with all rules enabled, and finds a counterexample for each disabled rule.
 
-Prints the tables of tests/model/README.md. Ends with 1 when a promise is broken with all rules on, or when a mutant does
-not do what it should. `--write` rewrites the trace files.
+It prints the tables of tests/model/README.md. The exit status is 1 if an invariant is violated with all rules enabled, or
+if a mutant does not give its expected result. `--write` rewrites the trace files.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What is explored: how large the world is, and which rules hold in it.
+"""The size of the model and the rules that are enabled in it.
 
-`Bounds` make the state space finite. `Switches` are the rules of design sections 3.2 to 3.4 that live outside the
-transition functions, each on by default; `Switches.rules` are those inside them. A mutant is a `Switches` with one of
-them off.
+`Bounds` make the state space finite. `Switches` are the rules of design sections 3.2 to 3.4 outside the transition
+functions, and `Switches.rules` are those inside them. All are enabled by default, and a mutant disables one.
 """
 
 from __future__ import annotations

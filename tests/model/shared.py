@@ -1,8 +1,9 @@
-"""What happens outside the brokers: the cluster store, controllers, writes on their way, and what was promised.
+"""The shared part of the model: the cluster store, the controllers, writes in flight, and acknowledged records.
 
-A controller that decided from an old read needs no state of its own. The store takes its write only while the partition
-epoch is the one that it read, so what lands was decided from the stored partition state, though maybe from old Leases:
-`decisions` takes any mixture of them, and any broker for dead or draining. Two controllers at once are the same twice.
+A controller with a stale view needs no state of its own. The store accepts its write only if the partition epoch is
+unchanged, so every successful write was decided from the stored partition state, although possibly from stale Leases.
+`decisions` therefore considers any mix of Leases, and may treat any broker as dead or draining. A second controller adds no
+further behaviour.
 """
 
 from __future__ import annotations

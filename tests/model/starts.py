@@ -1,4 +1,4 @@
-"""How a broker ends and starts again, and what its next life has of the last one (design sections 3.2 and 3.3)."""
+"""The ways in which a broker stops and restarts, and the state that survives each (design sections 3.2 and 3.3)."""
 
 from __future__ import annotations
 

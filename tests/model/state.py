@@ -1,8 +1,8 @@
-"""The state of the modelled world, and its compact form.
+"""The state of the model and its compact encoding.
 
-A state is one broker's part for each broker plus the part that they share. Each distinct part is interned once, and a
-state is the numbers of its parts packed into one integer: exact, small, quick to compare, and whatever follows from one
-part alone is computed once for all the states that contain it.
+A state has one part per broker and one shared part. Each distinct part is interned, and a state packs the numbers of its
+parts into one integer. This encoding is exact, small and fast to compare, and any result that depends on only one part is
+computed once for all states that contain that part.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What one broker does with the bucket: its protocol steps, and what their effects do to the world.
+"""The tiering steps of one broker, and their effects on the model.
 
-The protocol is the production code; this is the archiver around it, in small. A step of a broker changes its own part of
-the state, and what is shared only by `Op`s, so that it can be remembered whatever else is shared.
+The protocol is the production code, and this module is a minimal archiver around it. A step changes the broker's own part
+of the state directly and the shared part only through `Op`s, so steps can be cached independently of the shared state.
 """
 
 from __future__ import annotations

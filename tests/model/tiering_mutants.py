@@ -1,4 +1,4 @@
-"""Every rule of tiering, switched off: what the checker must then find, and how large the world must be for it."""
+"""One mutant for each disabled tiering rule, with the violation that the checker must find and the bounds that it needs."""
 
 from __future__ import annotations
 

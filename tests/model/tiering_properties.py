@@ -1,9 +1,11 @@
-"""What must hold in every state of the tiering model.
+"""The invariants of the tiering model.
 
-- The leader of the newest epoch, once it has read, serves every acknowledged record at or above its log start with the
-  right bytes, from its log or the bucket; it never finds a manifest that its log cannot follow; the log start never falls.
-- Strictly, besides: what any broker has deleted is in the objects of the highest manifest, those that may be elected have
-  the rest, no object that this manifest names is missing, it is never deleted, and no key is written with two contents.
+- Once the leader of the newest epoch has loaded the manifest, it serves the correct bytes for every acknowledged record at
+  or above its log start offset, from its log or the bucket. It never finds a manifest that its log cannot continue, and the
+  log start offset never decreases.
+- In strict mode, the objects of the highest manifest also hold every record that any broker has deleted, and every eligible
+  replica has the remaining records. That manifest is never deleted, none of its objects is missing, and no key is written
+  with two different contents.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Replication and acknowledgements, as far as tiering needs them; the rest is the other model's (`world`).
+"""The minimal model of replication and acknowledgements that tiering needs. `world` has the full model.
 
-Followers copy all that their leader has at once. Whoever is in sync when a record is acknowledged has it: that this is so
-is shown elsewhere.
+A follower copies its leader's whole log in one step. This model assumes that every in-sync replica has every acknowledged
+record, which the replication model verifies.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What is explored of tiering: how large the world is, and which rules hold in it.
+"""The size of the tiering model and the rules that are enabled in it.
 
-`Bounds` make the state space finite. `Switches` are the rules of design section 7.3: those that live in the protocol's
-functions (`rules`), and those that its surroundings keep, each on by default. A mutant is a `Switches` with one off.
+`Bounds` make the state space finite. `Switches` are the rules of design section 7.3, both those in the protocol's functions
+(`rules`) and those that its callers enforce. All are enabled by default, and a mutant disables one.
 """
 
 from __future__ import annotations

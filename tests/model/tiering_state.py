@@ -1,6 +1,6 @@
 """The state of the modelled bucket and brokers.
 
-Leaderships, objects, writes and requests are numbered (`Numbers`): what a state holds of them are small numbers.
+Leaderships, objects, writes and requests are interned (`Numbers`), so a state refers to them by small integers.
 """
 
 from __future__ import annotations

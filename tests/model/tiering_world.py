@@ -1,8 +1,7 @@
-"""All steps of brokers that tier one partition into one bucket, and what must hold in each state.
+"""The transitions and invariant checks of brokers that tier one partition into one bucket.
 
-A state is the numbers of its parts packed into one integer. Nearly all the work is remembered: steps of one broker by its
-part and the little that they read of what is shared, steps of two by both parts, and what a step does to the shared part by
-that part.
+A state packs the numbers of its parts into one integer. Almost every step is cached. The key is the broker's part and the
+shared values that it reads, both parts for a step between two brokers, or the shared part for an effect on that part.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Traces as text files: what each mutant does in the fewest steps, for people to read and for tests to follow again."""
+"""Stores the shortest counterexample of each mutant as a text file that people can read and tests can replay."""
 
 from __future__ import annotations
 

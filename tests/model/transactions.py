@@ -1,12 +1,12 @@
-"""One producer's transactions over two partitions: requests that arrive late, time-outs, and a second coordinator.
+"""Models one producer's transactions over two partitions, with delayed requests, timeouts and a second coordinator.
 
-The producer sends a record to each partition, then asks to commit or to abort. A request stays under way until it arrives,
-whatever happens meanwhile; one that is sent again leaves a copy behind. A record that is seen must belong to a transaction
-that its producer committed, a transaction is seen whole or not at all, and somebody ends whatever is open.
+The producer sends a record to each partition, then commits or aborts. A request stays in flight until it is delivered, and
+a retry leaves a duplicate in flight. A visible record must belong to a committed transaction, a transaction must be visible
+completely or not at all, and every open transaction must eventually end.
 
-With version 1 of transactions one producer epoch serves many of them, so a late request of one may act on the next. That is
-Kafka's known gap; with version 2 (KIP-890) each end raises the epoch. The rules are written down here, as the leaders of
-partitions and the coordinators keep them.
+In transaction version 1, several transactions share a producer epoch, so a delayed request may affect the next transaction.
+This is a known gap in Kafka. Version 2 (KIP-890) bumps the epoch at the end of each transaction. The rules of partition
+leaders and coordinators are restated here.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""All steps of the whole world: from one packed state to the next ones, and what must hold in each.
+"""The transitions between the packed states of the replication model, and the invariant checks.
 
-Nearly all the work is remembered: steps of one broker by its part of the state, steps between two brokers by both
-parts, steps that read what is shared by the little that they read, and what a step does to the shared part by that part.
-What remains for each state is adding integers.
+Almost every step is cached. The key is the broker's part for a local step, both parts for a step between two brokers, the
+values that are read for a step that reads shared state, or the shared part for an effect on that part. The remaining work
+per state is integer addition.
 
-No reduction by symmetry: brokers differ by their place in `replicas`, which decides elections.
+There is no symmetry reduction, because a broker's position in `replicas` decides elections.
 """
 
 from __future__ import annotations

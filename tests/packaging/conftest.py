@@ -1,6 +1,6 @@
-"""What users install: `make test-package`, which is `pytest tests/packaging -m package`.
+"""Tests of the installed package: `make test-package`, which is `pytest tests/packaging -m package`.
 
-Build tools and dependencies come from a package index. Without `-m package` nothing here is even imported.
+Build tools and dependencies come from a package index. Without `-m package`, the test modules are not imported.
 """
 
 from __future__ import annotations

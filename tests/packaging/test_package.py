@@ -1,4 +1,4 @@
-"""A release as its users get it: the wheel that is built from the source distribution, in an environment of its own."""
+"""Builds the wheel from the source distribution, and tests it in a clean environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schedules that once broke a rule, made small. Each says what was wrong."""
+"""Minimized simulator schedules that once violated an invariant. Each test describes the original bug."""
 
 from __future__ import annotations
 

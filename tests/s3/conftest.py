@@ -1,7 +1,7 @@
 """Tests against a real S3 server: `make test-s3`, which starts MinIO for `pytest tests/s3 -m s3`.
 
-Or the environment names a server: AWS_ENDPOINT_URL_S3, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and S3_BUCKET, a bucket
-that exists or may be made (`strandline-test` by default). Every test works below a prefix of its own and removes it.
+To use another server, set AWS_ENDPOINT_URL_S3, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and S3_BUCKET. The bucket
+(`strandline-test` by default) is created if it is missing. Every test uses its own prefix and removes it afterwards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The contract of object stores, and faults on the way, against a real S3 server."""
+"""The object store contract and network faults, against a real S3 server."""
 
 from __future__ import annotations
 

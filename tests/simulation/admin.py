@@ -1,4 +1,4 @@
-"""Administration while everything goes wrong: requests that Kafka's tools send, each once, to some broker."""
+"""Sends the admin requests of Kafka's tools during faults. Each request goes to one broker, without retries."""
 
 from __future__ import annotations
 

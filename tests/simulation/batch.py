@@ -1,4 +1,4 @@
-"""Many schedules in several processes, and one schedule made smaller."""
+"""Runs many schedules in parallel processes, and shrinks a failing schedule."""
 
 from __future__ import annotations
 

@@ -1,12 +1,11 @@
-"""The bucket of the simulator: one that all brokers share, and the way of each host to it.
+"""The simulated bucket that all brokers share, and each host's connection to it.
 
-A request travels, is done in one atomic step, and its answer travels back. What was sent belongs to the bucket: it is done
-also when its sender is dead by then, or has given up. Between a host and the bucket are the cuts of `network.Links` and the
-faults of `tests.harness.doubles.faulty_store`; a `Trap` waits for a request of some kind, and has something happen to its
-sender at that very moment.
+A request travels to the bucket, executes atomically, and its response travels back. A request executes even if its sender
+has died or timed out. The cuts of `network.Links` and the faults of `tests.harness.doubles.faulty_store` apply between a
+host and the bucket. A `Trap` waits for a certain kind of request and injects a fault into its sender at that moment.
 
-Who uses it: `Cluster`, where a schedule tiers. Nothing is ever overwritten with other content (design invariant 4): that is
-checked here, everything else by whom `on_stored` and `on_deleted` tell.
+`Cluster` uses this module in tiering schedules. The bucket checks that no object is overwritten with different content
+(design invariant 4). The subscribers of `on_stored` and `on_deleted` check everything else.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What is checked when a schedule is over, beside what clients and probes found while it ran.
+"""The checks that run at the end of a schedule, in addition to those of clients and probes during the run.
 
-`tests.crash.history` has the rules for records (lost, duplicated, reordered, skipped, one offset for two); here are those
-for committed offsets, which are registers, and for replicas, which must agree.
+`tests.crash.history` checks for lost, duplicated, reordered and skipped records, and for reused offsets. This module checks
+that committed offsets behave as registers and that replicas agree.
 """
 
 from __future__ import annotations

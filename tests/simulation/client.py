@@ -1,4 +1,4 @@
-"""What all simulated clients share: a process, connections to brokers, and metadata that only moves forward."""
+"""The base of all simulated clients: a process, connections to brokers, and metadata that never goes back in time."""
 
 from __future__ import annotations
 

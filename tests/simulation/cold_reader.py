@@ -1,9 +1,7 @@
-"""A simulated consumer of old records: it begins where the log begins, jumps back, and looks records up by their time.
+"""A simulated consumer of old records, which starts at the log start offset, seeks backwards and looks up timestamps.
 
-What lies before its position is in the bucket, mostly. When the others stop it begins once more, at the log start, and
-reads everything that there is to its end.
-
-Who uses it: `Simulation`, where a schedule tiers.
+Most of its reads are served from the bucket. After the other clients stop, it reads the whole log once more. `Simulation`
+uses it in tiering schedules.
 """
 
 from __future__ import annotations

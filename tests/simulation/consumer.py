@@ -1,4 +1,4 @@
-"""Simulated consumers: they follow partitions from their leaders, jump about, and check what they see at once."""
+"""Simulated consumers that tail partitions at their leaders, seek at random, and check each record as it arrives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes the steps of a schedule happen, and undoes in the end whatever is still wrong."""
+"""Executes the steps of a schedule, and heals all remaining faults at the end."""
 
 from __future__ import annotations
 

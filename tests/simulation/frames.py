@@ -1,4 +1,4 @@
-"""One connection of a simulated client or follower: request frames out, answer frames in, in their order."""
+"""One connection of a simulated client or follower, which sends request frames and receives response frames in order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Simulated members of a consumer group: classic protocol, committed offsets, and what they remember of both."""
+"""Simulated members of a classic consumer group, which record their assignments and committed offsets."""
 
 from __future__ import annotations
 

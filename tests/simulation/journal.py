@@ -1,6 +1,6 @@
-"""What happened in one schedule: events for the trace, observations for the checkers, contradictions seen at once.
+"""The record of one schedule: events for the trace, observations for the checkers, and violations found during the run.
 
-Everything is appended in the order of virtual time, so the digest of the events says whether two runs were the same run.
+Entries are appended in order of virtual time, so the digest of the events shows whether two runs were identical.
 """
 
 from __future__ import annotations

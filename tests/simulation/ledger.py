@@ -1,16 +1,15 @@
-"""What lay in the simulated bucket, and how far logs may begin: checked with every write as it lands.
+"""Tracks the simulated bucket and the permitted log start offsets, and checks every write as it takes effect.
 
-The rules (design sections 1 and 7.3), each broken by a violation of its name:
+The violations, from design sections 1 and 7.3, are:
 
-- *uncommitted upload*: whatever anybody ever puts into the bucket agrees with what others put there and what consumers saw;
-- *dangling manifest*: what the highest manifest of a partition names exists, at every moment;
-- *truth deleted*: the highest manifest of a partition stays;
-- *deleted too early*: nobody gives up local segments above the end of the highest manifest, but for deleted records;
-- *log start too high*: a log begins no later than DeleteRecords or the retention of its topic allow.
+- *uncommitted upload*: an uploaded record differs from another upload or from what a consumer read.
+- *dangling manifest*: an object that the highest manifest of a partition references is missing.
+- *truth deleted*: the highest manifest of a partition is deleted.
+- *deleted too early*: a replica deletes local segments above the end of the highest manifest, other than deleted records.
+- *log start too high*: a log starts later than DeleteRecords or the topic's retention allows.
 
-The values of records that are deleted by right are kept, so that the history checker sees every log from its first record.
-
-Who uses it: `TierProbes` and `Simulation`, where a schedule tiers.
+The ledger keeps the values of legitimately deleted records, so that the history checker sees every log from its first
+record. `TierProbes` and `Simulation` use it in tiering schedules.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""A deterministic event loop on virtual time, and the processes that live on it.
+"""A deterministic event loop on virtual time, and the simulated processes that run on it.
 
-Who uses it: the simulator, its tests, and tests of single parts that want a minute to pass in a millisecond. Nothing here
-waits: when no callback is ready, the time of the next timer is now. A seed gives the order of timers that are due in the
-same instant; everything else is first come, first served.
+The simulator uses it, and so do unit tests that need time to pass quickly. The loop never waits. If no callback is ready,
+the clock jumps to the next timer. A seed orders timers with the same deadline, and all other callbacks run in FIFO order.
 
-A `Process` is what a crash ends. Every callback runs in the context in which it was scheduled, and a context knows its
-process, so a dead process is one whose callbacks are dropped: no handler of it runs, no `finally`, no goodbye, just as
-after `kill -9`. What belongs to it is kept until the loop is closed, because collecting it would run code of it.
+A `Process` is the unit that crashes. Every callback runs in the context in which it was scheduled, and each context belongs
+to a process. The callbacks of a dead process are dropped, so none of its exception handlers or `finally` blocks run, as
+after `kill -9`. Its objects are kept until the loop closes, because garbage collection would run its code.
 """
 
 from __future__ import annotations

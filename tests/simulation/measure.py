@@ -1,4 +1,4 @@
-"""Which lines of the product some seeds run, per package: `run.py --coverage` starts it, before anything is imported."""
+"""Measures the line coverage of seeds per package. `run.py --coverage` starts it before the product is imported."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The requests of simulated clients, written out by hand in old, plain versions: a schedule sends thousands of them.
+"""Encodes the simulated clients' frequent requests by hand, in old and simple versions, for speed.
 
-Deliberately independent of the product's codec, as `benchmarks.requests` is. Layouts are those of Apache Kafka's message
-schemas. Rare requests go through `wire.cold` (admin.py).
+Like `benchmarks.requests`, this module deliberately avoids the product's codec. The layouts follow Apache Kafka's message
+schemas. Rare requests use `wire.cold` (see admin.py).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A rule of the product that is broken for as long as a schedule runs, and the faults that show it."""
+"""A mutant breaks one rule of the product for the duration of a schedule, and lists the faults that expose it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The product with one rule broken: the simulator has to notice each of them.
+"""Mutants that each break one rule of the product. The simulator must detect all of them.
 
-A mutant replaces one function for as long as a schedule runs. `steps` are the few faults that show it, found by search
-(`run.py --mutants` with random schedules) or by thinking; the test suite runs these, which takes about a second each.
+A mutant replaces one function for the duration of a schedule. Its `steps` are the few faults that expose it, found by
+`run.py --mutants` or by reasoning. The test suite runs these steps, which takes about a second per mutant.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""A network in memory: hosts, links with latency, and connections that break, stall and are cut in one direction.
+"""An in-memory network with latency, whose connections can break, stall or be cut in one direction.
 
-Implements `seams.network` for brokers, so that their servers and connections run as they are; clients and followers use
-`FrameChannel`. What a link does to what is sent over it:
+It implements `seams.network`, so the brokers' servers and connections run unchanged. Clients and followers use
+`FrameChannel`. Links behave as follows:
 
-- everything arrives later by a drawn latency; bytes of one connection and direction stay in order, connections do not;
-- over a *cut* direction nothing arrives. A new connection is refused after a while; an open one keeps what is sent and
-  delivers it, late, when the cut ends, as TCP's retransmissions do, unless it was reset meanwhile;
-- `reset` breaks the open connections between two hosts, and what was under way on them is lost in both directions: that
-  is how a request is handled whose answer never comes.
+- Data arrives after a random latency. Bytes stay in order within one direction of a connection, but not across connections.
+- Nothing arrives over a *cut* direction, and a new connection fails after a delay. An open connection buffers its data and
+  delivers it when the cut heals, as TCP retransmission does, unless it was reset meanwhile.
+- `reset` breaks the open connections between two hosts and drops the data in flight in both directions. A request can
+  therefore take effect although its response never arrives.
 """
 
 from __future__ import annotations

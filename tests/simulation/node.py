@@ -1,4 +1,4 @@
-"""One simulated machine with a broker on it: what survives which end, and how it comes up again."""
+"""One simulated machine with a broker: the state that survives each kind of stop, and the restart."""
 
 from __future__ import annotations
 

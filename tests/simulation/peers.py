@@ -1,7 +1,7 @@
-"""Connections between simulated brokers: the product's own, over the simulated network, without TLS and login.
+"""The product's inter-broker connections over the simulated network, without TLS or authentication.
 
-`SocketPeerConnection` and the internal listener's connections are the real ones. What is left out is SCRAM: 2 ms of
-key derivation per connection, which has its own tests.
+`SocketPeerConnection` and the internal listener's connections are the real ones. SCRAM is omitted, because its key
+derivation costs 2 ms per connection and it has its own tests.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Looks inside the brokers while a schedule runs: who leads in which epoch, what is cut off, whether replicas agree.
+"""Observes the brokers during a schedule: the leader of each epoch, log truncations, and whether replicas agree.
 
-Installed around one run by wrapping methods of `Partition`; nothing of the product's behaviour changes.
+The probes wrap methods of `Partition` for one run, and do not change the product's behaviour.
 """
 
 from __future__ import annotations

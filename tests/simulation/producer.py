@@ -1,10 +1,11 @@
-"""Simulated producers: idempotent ones that retry in order until everything is acknowledged, and careless ones.
+"""Simulated producers, with and without idempotence.
 
-An `IdempotentProducer` behaves as librdkafka with `enable.idempotence`: up to five batches of a partition under way, each
-with its sequence number; after a failure everything that is not acknowledged is sent again, in order, with the numbers it
-had. It never gives up, so at the end every record that it was given must be in the log exactly once.
+An `IdempotentProducer` behaves like librdkafka with `enable.idempotence`. It has up to five batches per partition in
+flight, and after a failure it resends all unacknowledged batches in order with their original sequence numbers. It never
+gives up, so each of its records must end up in the log exactly once.
 
-A `CarelessProducer` uses acks=1, no sequence numbers and no retries: what it is told may be lost, but never doubled.
+A `CarelessProducer` uses acks=1, without sequence numbers or retries. Its acknowledged records may be lost, but never
+duplicated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`python -m tests.simulation.run`: many seeds, one seed with its trace, a failing one made small, mutants, coverage.
+"""`python -m tests.simulation.run`: runs seeds, traces or shrinks one seed, searches for mutants, and measures coverage.
 
 --seeds A:B [--jobs N] [--mutant NAME]   run the schedules of these seeds; 1 if any fails
 --seeds A:B --record FILE                the same, and append every result to FILE (summary.py adds such files up)

@@ -1,6 +1,6 @@
-"""Schedules in which brokers come and go, drawn from the seeds from SCALING_SEEDS on.
+"""Schedules that add and remove brokers, drawn from the seeds that start at SCALING_SEEDS.
 
-They are those of the other seeds, every second one with a bucket, in which the Cluster also gets more and fewer brokers.
+They add scaling steps to the ordinary schedules, and every second one has a bucket.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What happens in one schedule, drawn from a seed before anything runs: the cluster, its clients, and every fault.
+"""A schedule describes the cluster, the clients and every fault of one run. It is drawn from a seed in advance.
 
-A schedule is data, so that shrinking can leave out single faults and operations and run the rest again.
+Because a schedule is plain data, shrinking can remove single faults and operations and run the rest again.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""One schedule from its start to its verdict.
+"""Runs one schedule and checks the result.
 
-cluster up -> clients work while the steps of the schedule happen -> everything is healed -> everything has to become
-healthy and finish within bounded virtual time -> what was seen is checked against what is there
+The cluster starts, and the clients work while the schedule's steps execute. All faults are then healed, and the cluster
+must become healthy and finish its work within a limited virtual time. Finally, the clients' observations are checked
+against the stored data.
 """
 
 from __future__ import annotations

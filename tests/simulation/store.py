@@ -1,11 +1,9 @@
-"""The cluster store as one process reaches it, with all that may go wrong on the way.
+"""One process's client of the simulated cluster store, with the faults of a real API server and its network.
 
-Faults, each of which a real API server or its network has:
-
-- it is away: requests fail, at once or after a time-out, and nothing was written;
-- an answer is lost: the write happened and its caller is told that nobody knows;
-- a write is late: its caller has given up, and then it lands, whatever happened meanwhile;
-- a watch lags, ends, or is told that its history is gone.
+- The store is unavailable. Requests fail immediately or after a timeout, and nothing is written.
+- A response is lost. The write takes effect, but the caller gets an unknown outcome.
+- A write is delayed. It takes effect after the caller has given up, whatever happened meanwhile.
+- A watch lags, ends, or finds that its history has expired.
 """
 
 from __future__ import annotations

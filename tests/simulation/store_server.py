@@ -1,7 +1,7 @@
-"""The cluster store of the simulator: its memory, without any network between it and who asks.
+"""The storage of the simulated cluster store, without any network.
 
-`MemoryStore` (store.py) is what brokers and controllers get. The rules of an API server are those of
-`cluster.object_rules`, which `SqliteStore` uses as well.
+Brokers and controllers reach it through `MemoryStore` (store.py). Like `SqliteStore`, it takes the API server's rules from
+`cluster.object_rules`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What many schedules come to: added up result by result, kept as JSON lines, and printed.
+"""Aggregates the results of many schedules, stores them as JSON lines, and prints them.
 
-`run.py --record FILE` appends to such a file; `python -m tests.simulation.summary FILE...` adds up any number of them.
-Of a seed that was run twice the later run counts.
+`run.py --record FILE` appends to such a file, and `python -m tests.simulation.summary FILE...` aggregates any number of
+files. If a seed ran twice, only the later run is counted.
 """
 
 from __future__ import annotations

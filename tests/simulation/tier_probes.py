@@ -1,7 +1,7 @@
-"""Looks inside the brokers of a schedule that tiers: what replicas give up locally, and where logs begin.
+"""Observes local segment deletions and log start offsets during a tiering schedule, and reports them to the `Ledger`.
 
-Installed around one run, as `Probes` is. What is seen goes to the `Ledger`. One thing is changed: manifests spill their old
-entries into pages after a few of them, not after a thousand.
+Like `Probes`, these probes are installed for one run. They change one limit: manifests spill into pages after a few entries
+instead of a thousand.
 """
 
 from __future__ import annotations

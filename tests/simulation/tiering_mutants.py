@@ -1,4 +1,4 @@
-"""Rules of tiering, broken one at a time; see `mutants.py`, which the tables of both are joined in."""
+"""Mutants that each break one tiering rule. `mutants.py` joins the tables of all modes."""
 
 from __future__ import annotations
 

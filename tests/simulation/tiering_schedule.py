@@ -1,6 +1,6 @@
-"""Schedules that tier, drawn from the seeds from TIERING_SEEDS on: small segments, short local retention, a failing bucket.
+"""Tiering schedules with small segments, short local retention and bucket faults, drawn from TIERING_SEEDS onwards.
 
-The other seeds draw what they always drew (`schedule.draw`): what was recorded of them stays true.
+The schedules of other seeds (`schedule.draw`) are unaffected, so their recorded results stay valid.
 """
 
 from __future__ import annotations

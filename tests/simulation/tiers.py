@@ -1,4 +1,4 @@
-"""What a schedule that tiers has besides: a bucket, who watches it, who reads old records, and what there is in the end."""
+"""The additional parts of a tiering schedule: the bucket, its probes, consumers of old records, and the final checks."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Clients that write transactions, and those that copy what they wrote, exactly once.
+"""Clients that write transactions, and clients that copy those records exactly once.
 
-What they did is kept for `tests.crash.transaction_check`, which knows the rules.
+They record a history for `tests.crash.transaction_check`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Rules of transactions, broken one at a time; see `mutants.py`, which the tables of all are joined in."""
+"""Mutants that each break one rule of transactions. `mutants.py` joins the tables of all modes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Readers of partitions with transactions: some see everything, others only what is committed, as Kafka's consumers do.
+"""Consumers of transactional partitions, with `read_uncommitted` or `read_committed` isolation.
 
-A leader sends all records below the last stable offset, and says which transactions among them were aborted; to leave
-those out is up to the client. What was read is kept run by run, for a comparison with what is there in the end.
+A leader returns all records below the last stable offset with a list of the aborted transactions, and the client filters
+those out. Each run of reads is recorded for comparison with the final log.
 
 Source: Apache Kafka 4.2, `CompletedFetch`.
 """

@@ -1,7 +1,7 @@
-"""Schedules with transactions, drawn from the seeds from TRANSACTION_SEEDS on.
+"""Schedules with transactions, drawn from the seeds that start at TRANSACTION_SEEDS.
 
-They have the faults of the other seeds, every fourth one with a bucket, and others that befall clients with a transactional
-id, and coordinators. A transaction is much work for a cluster, so they are shorter: all comes faster.
+They add faults of transactional clients and coordinators to the ordinary faults, and every fourth one has a bucket.
+Transactions are expensive to simulate, so these schedules are shorter and denser.
 """
 
 from __future__ import annotations

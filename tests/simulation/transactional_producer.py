@@ -1,14 +1,14 @@
-"""A producer with a transactional id, as Java's: what it asks whom, and what it makes of every error.
+"""A transactional producer that sends the same requests and handles errors in the same way as Java's.
 
     start ──▶ send, send_offsets ──▶ end(commit=True) ──▶ the next transaction
                 │ TransactionFailed ──▶ end(commit=False) ──▶ the next transaction
-                └ ProducerFenced: somebody else has the id, or the transaction took too long
+                └ ProducerFenced: another producer has the id, or the transaction timed out
 
-It asks again for as long as its process lives, so whoever waits for ever is found.
+It retries for as long as its process lives, so a request that never succeeds is detected as a hang.
 
-With version 2 of transactions brokers add partitions by themselves, and each transaction has an epoch of its own. With
-version 1 a late request of one transaction acts on the next one of the same epoch, which no broker can notice
-(`tests/model/transactions.py`). So this producer takes a new epoch there whenever an answer was lost (KIP-360).
+In transaction version 2, brokers add partitions implicitly and each transaction has its own epoch. In version 1, a delayed
+request can affect the next transaction of the same epoch, and no broker can detect that (`tests/model/transactions.py`). In
+version 1, this producer therefore bumps its epoch whenever a response is lost (KIP-360).
 
 Source: Apache Kafka 4.2, `TransactionManager`, `Sender`.
 """

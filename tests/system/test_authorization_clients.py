@@ -1,4 +1,4 @@
-"""Rights as clients meet them that others wrote: an administrator gives alice what she needs, and takes it back."""
+"""Authorization with third-party clients: an administrator grants permissions to a user and revokes them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The program `neighbours`, small and short."""
+"""A short run of `tests.crash.neighbours`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers encrypt what they send each other: three processes that do, and a cluster that begins to, and stops."""
+"""Inter-broker encryption on three processes, and enabling and disabling it on a running cluster."""
 
 from __future__ import annotations
 

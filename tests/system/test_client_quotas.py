@@ -1,4 +1,4 @@
-"""Clients that use more than their quota are slowed down: told so, and muted for that long."""
+"""A client that exceeds its quota gets a throttle time and is muted for that long."""
 
 from __future__ import annotations
 

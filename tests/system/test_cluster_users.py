@@ -1,4 +1,4 @@
-"""Users that the cluster has: made by a Kafka client at one broker, known to all, gone from all."""
+"""A user that a Kafka client creates or deletes through one broker takes effect on all brokers."""
 
 from __future__ import annotations
 

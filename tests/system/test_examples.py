@@ -1,4 +1,4 @@
-"""The folders of `examples/`, run as their pages say, beside a cluster as `make run` starts it."""
+"""Runs the programs in `examples/` as their READMEs describe, against the cluster of `make run`."""
 
 from __future__ import annotations
 

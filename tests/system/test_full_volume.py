@@ -1,4 +1,4 @@
-"""What people do first with a full disk helps: they delete a topic, or lower its retention. All on one small volume."""
+"""Deleting a topic or lowering its retention frees space on a full volume."""
 
 from __future__ import annotations
 

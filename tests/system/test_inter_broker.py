@@ -1,4 +1,4 @@
-"""The listener between brokers, from outside: who gets in, and what nobody else may do."""
+"""The inter-broker listener admits only brokers, and clients cannot use inter-broker requests."""
 
 from __future__ import annotations
 

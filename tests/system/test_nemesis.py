@@ -1,4 +1,4 @@
-"""Nothing acknowledged is lost when leaders are killed or cut off. `make nemesis` goes on for longer."""
+"""No acknowledged record is lost when leaders are killed or partitioned. `make nemesis` runs for longer."""
 
 from __future__ import annotations
 

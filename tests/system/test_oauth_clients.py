@@ -1,4 +1,4 @@
-"""Clients that log in with a token: their settings are what `docs/guides/authentication.md` shows."""
+"""Clients that authenticate with a token, using the settings in `docs/guides/authentication.md`."""
 
 from __future__ import annotations
 

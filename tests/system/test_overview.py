@@ -1,4 +1,4 @@
-"""What three brokers tell together about their cluster, for the page at `/`."""
+"""The cluster overview that three brokers assemble for the page at `/`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What brokers say of replicas: to clients, to who watches, and to who waits until one is ready."""
+"""The replica state that brokers report to clients, to monitoring and to readiness probes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logins of clients that others wrote, with and without TLS, right and wrong; and certificates as identity."""
+"""Third-party clients authenticate with valid and invalid credentials, with and without TLS, and with certificates."""
 
 from __future__ import annotations
 

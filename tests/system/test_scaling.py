@@ -1,4 +1,4 @@
-"""Nothing is lost while brokers come and go. `make scaling` runs more steps, with more faults."""
+"""No record is lost while brokers are added and removed. `make scaling` runs more steps with more faults."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What a released version stored opens whole: brokers' folders, the bucket, the cluster store.
+"""Broker directories, the bucket and the cluster store of format 1 open completely.
 
-`data/format-1.tar.xz` is the folder of `strandline dev --brokers 3` as format 1 was written with kafka-python: a tiered
-topic whose older records are in the bucket alone, a compacted topic, one without tiering, and a group that has read most.
-Never write it again: a new format gets an archive of its own.
+`data/format-1.tar.xz` is the data directory of `strandline dev --brokers 3`, with kafka-python as the client. It has a
+tiered topic whose older records are only in the bucket, a compacted topic, an untiered topic, and a group that has read
+most records. Never regenerate it. A new format gets its own archive.
 """
 
 import tarfile

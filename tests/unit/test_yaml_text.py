@@ -1,4 +1,4 @@
-"""Files as editors, web pages and shells leave them: the clean file's result, or the line and the cause."""
+"""YAML from editors, web pages and shells parses like the clean file, or fails with the line and the cause."""
 
 from __future__ import annotations
 

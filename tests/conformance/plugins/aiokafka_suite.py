@@ -1,9 +1,9 @@
-"""A `docker` module that runs Strandline, for aiokafka's tests, which start Kafka in a container.
+"""A fake `docker` module that runs Strandline for aiokafka's tests, which normally start Kafka in a container.
 
-Its conftest asks Docker for two containers: one that makes certificates with the suite's own script, and the broker.
-Commands that the tests run inside the broker's container are carried out here: kafka-configs.sh for SCRAM users on our
-users file, kafka-acls.sh by another client. Others are refused. Tests that need no broker are left out, since they test the
-client alone.
+The suite's conftest requests two containers: one that generates certificates with the suite's script, and the broker.
+Commands that the tests run in the broker's container are emulated here. kafka-configs.sh edits the SCRAM users in our users
+file, kafka-acls.sh uses another client, and other commands are rejected. Tests that need no broker are omitted, because
+they test only the client.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A `trivup` module that runs Strandline, for confluent-kafka's tests, which start Kafka through trivup.
+"""A fake `trivup` module that runs Strandline for confluent-kafka's tests, which normally start Kafka through trivup.
 
-Waiting for a transaction coordinator has an end here: librdkafka waits for ever by default, inside C where no timeout of
-pytest reaches.
+The plugin also limits the wait for a transaction coordinator. By default librdkafka waits forever, in C code that pytest's
+timeout cannot interrupt.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Gives tests of what is known to be missing, and planned, less time: their clients would wait to the last second.
+"""Shortens the timeout of tests for planned features, whose clients would otherwise wait for the full timeout.
 
-CONFORMANCE_IMPATIENT names a file with patterns of such tests, one id per line as in the findings.
+CONFORMANCE_IMPATIENT names a file with one test id pattern per line, in the syntax of the findings.
 """
 
 from __future__ import annotations

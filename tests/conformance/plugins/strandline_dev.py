@@ -1,7 +1,7 @@
-"""`strandline dev` for the plugins: the brokers that foreign suites ask for.
+"""Starts `strandline dev` for the plugins of third-party test suites.
 
-Plugins run in the suite's own environment, where nothing of Strandline is installed and `tests` is somebody else's
-package: only the standard library is imported here, and our helper by its path.
+Plugins run in the suite's own environment, where Strandline is not installed and `tests` is the suite's package. This
+module therefore imports only the standard library, and loads our helper by its path.
 """
 
 from __future__ import annotations

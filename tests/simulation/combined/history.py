@@ -1,4 +1,4 @@
-"""What the clients of a combined schedule wrote, and what readers found. The checks take expected values only from here."""
+"""The records that the clients of a combined schedule wrote and read. The checks take expected values only from here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Encryption between brokers: whom they trust, who may do without, and the key that outlives a process."""
+"""TLS between brokers: which peers are trusted, when plaintext is allowed, and the key that survives restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Issuers on loopback: one that answers as the API server of Kubernetes does, and one found by its name."""
+"""Token issuers on loopback: one that behaves like the Kubernetes API server, and one found through discovery."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""KubernetesStore keeps the contract over HTTP, and gives every fault of a server its name."""
+"""KubernetesStore satisfies the store contract over HTTP, and maps every server failure to the right exception."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looks inside batches: the event loop goes on meanwhile."""
+"""Deep validation of batches does not block the event loop."""
 
 from __future__ import annotations
 

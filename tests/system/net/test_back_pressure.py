@@ -1,4 +1,4 @@
-"""Clients that do not read, or ask for more than is answered: memory stays bounded, nothing is lost."""
+"""Memory stays bounded and no data is lost when clients do not read or send requests faster than they are served."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What strangers can send, and that it ends with their own connection."""
+"""Malformed or abusive traffic affects only its own connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One client cannot stop all others: memory and places that strangers, clients and brokers do not take from each other."""
+"""Unauthenticated connections, clients and brokers have separate shares of memory and connection slots."""
 
 from __future__ import annotations
 

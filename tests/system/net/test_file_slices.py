@@ -1,4 +1,4 @@
-"""Answers with file ranges: sendfile, resume after a full socket, broken clients and broken files."""
+"""Responses with file ranges: sendfile, resuming after a full socket, failing clients and truncated files."""
 
 from __future__ import annotations
 

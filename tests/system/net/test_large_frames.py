@@ -1,4 +1,4 @@
-"""Requests that need a buffer of their own, and the bound on the memory of all of them."""
+"""Requests that need a dedicated buffer, and the limit on their total memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests in, answers out: order, muting, coalescing, and frames however the network cuts them."""
+"""Request pipelining: response order, muting, coalescing, and frames that are split at any byte."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listeners, admission, and the end of a server."""
+"""Listeners, connection admission and server shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`strandline dev` as a process, over brokers that only keep a Lease."""
+"""`strandline dev` as a process, with fake brokers that only renew a Lease."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`: what they store and say. Nothing runs here."""
+"""The writes and output of `strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`, on a stopped cluster."""
 
 from __future__ import annotations
 

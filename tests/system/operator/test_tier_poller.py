@@ -1,4 +1,4 @@
-"""Brokers are asked over HTTP; those that do not answer, or not with what is expected, harm no others."""
+"""The operator polls brokers over HTTP. A missing or invalid response from one broker does not affect the others."""
 
 from __future__ import annotations
 

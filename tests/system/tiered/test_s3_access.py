@@ -1,4 +1,4 @@
-"""How the S3 store gets at its bucket: renewed credentials, regions, certificates, servers that know few headers."""
+"""S3 access: credential renewal, regions, certificates, and servers that support only some headers."""
 
 from __future__ import annotations
 

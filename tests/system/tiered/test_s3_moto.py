@@ -1,4 +1,4 @@
-"""The S3 store against moto's server: the contract, and what is special to S3."""
+"""The S3 store against moto's server: the object store contract and S3-specific behaviour."""
 
 from __future__ import annotations
 

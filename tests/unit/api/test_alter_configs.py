@@ -1,4 +1,4 @@
-"""AlterConfigs and IncrementalAlterConfigs: what is written where, and what is refused how."""
+"""AlterConfigs and IncrementalAlterConfigs: where changes are stored, and the errors for invalid changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers that have a row for each thing asked for: each thing once, and no more than a stated size."""
+"""Responses with one row per requested resource have no duplicate rows and a limited size."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No client's assignment puts a replica on a broker that leaves, is cordoned, is to be empty, or is gone."""
+"""A client cannot assign a replica to a broker that is leaving, cordoned, drained or removed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Slow administrative requests: beyond some megabytes under way, others wait on their connections."""
+"""Slow admin requests wait on their connections once several megabytes of them are in flight."""
 
 from __future__ import annotations
 

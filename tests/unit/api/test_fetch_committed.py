@@ -1,4 +1,4 @@
-"""Fetches with isolation level 1: how far they see, what wakes them, and which aborted transactions they are told."""
+"""`read_committed` fetches: their upper offset, the events that wake them, and the aborted transactions that they list."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Cluster.spec.kafkaAdmin`: what else than Topics it keeps from Kafka clients."""
+"""`Cluster.spec.kafkaAdmin` also restricts the administration of resources other than topics."""
 
 from __future__ import annotations
 

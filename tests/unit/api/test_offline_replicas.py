@@ -1,4 +1,4 @@
-"""Which replicas clients should take for dead."""
+"""Which replicas are reported to clients as offline."""
 
 from __future__ import annotations
 

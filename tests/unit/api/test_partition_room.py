@@ -1,4 +1,4 @@
-"""Topics that clients create: how many partitions there may be, and whether asking for one is enough."""
+"""The partition limit for topics that clients create, and automatic topic creation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produce into topics whose batches the broker looks into: large ones wait for a thread, in order."""
+"""Produce with deep validation. Large batches are validated on a thread and stay in order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produce with a transactional id: what waits for the coordinator, what does not, and what clients are told."""
+"""Transactional Produce: which requests wait for the coordinator, and the errors that clients receive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Consumers' fetches of what lies only in the bucket: when they are answered, with what, and while the bucket is away."""
+"""Consumer fetches of records that are only in the bucket, including during a bucket outage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fetches of followers at their leader: what an answer holds, when it comes, and which partitions are looked at."""
+"""Replica fetches at the leader: the contents and timing of responses, and which partitions are examined."""
 
 from __future__ import annotations
 

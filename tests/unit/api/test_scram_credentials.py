@@ -1,4 +1,4 @@
-"""Users that Kafka clients make (KIP-554)."""
+"""SCRAM credentials that Kafka clients manage (KIP-554)."""
 
 from __future__ import annotations
 

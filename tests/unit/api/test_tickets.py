@@ -1,4 +1,4 @@
-"""Tickets: one answer, at most; nothing kept for a connection that is gone."""
+"""A ticket gets at most one response, and retains nothing after its connection closes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a leader tells followers of a tiered partition: where its log begins, what is in the bucket, where to begin."""
+"""A leader reports a tiered partition's log start offset, uploaded range and starting point to its followers."""
 
 from __future__ import annotations
 

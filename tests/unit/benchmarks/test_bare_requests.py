@@ -1,4 +1,4 @@
-"""What the benchmarks send and read by hand, against the schemas."""
+"""The benchmarks' hand-written codecs agree with Kafka's schemas."""
 
 from __future__ import annotations
 

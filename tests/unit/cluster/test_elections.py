@@ -1,4 +1,4 @@
-"""Who is elected, case by case: each rule where it holds and where it must not."""
+"""Leader election rules, each with cases where it applies and where it must not."""
 
 from __future__ import annotations
 

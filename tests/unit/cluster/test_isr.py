@@ -1,4 +1,4 @@
-"""ISR and ELR, case by case, and that switching a rule off makes a difference."""
+"""The ISR and ELR rules, and the effect of disabling each rule."""
 
 from __future__ import annotations
 

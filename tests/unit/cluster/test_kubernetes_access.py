@@ -1,4 +1,4 @@
-"""Where the API server is, and who we are to it."""
+"""Finding the API server and the credentials for it."""
 
 from __future__ import annotations
 

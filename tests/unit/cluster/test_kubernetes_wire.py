@@ -1,4 +1,4 @@
-"""What goes to an API server and what comes back, as bytes."""
+"""The encoding of requests to an API server and the decoding of its responses."""
 
 from __future__ import annotations
 

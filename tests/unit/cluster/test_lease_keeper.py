@@ -1,4 +1,4 @@
-"""A broker keeps its Lease, and notices when somebody else took it."""
+"""A broker renews its Lease, and detects when another process has taken it over."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may be given replicas, and when a broker that leaves the cluster is done."""
+"""Which brokers may receive replicas, and when a leaving broker may retire."""
 
 from __future__ import annotations
 

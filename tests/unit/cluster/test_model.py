@@ -1,4 +1,4 @@
-"""Objects keep everything on their way to JSON and back, and names are what Kubernetes takes."""
+"""Cluster objects round-trip through JSON, and generated names are valid in Kubernetes."""
 
 from __future__ import annotations
 

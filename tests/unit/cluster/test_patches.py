@@ -1,4 +1,4 @@
-"""Every write tests what it was decided from."""
+"""Every write has preconditions on the state from which it was decided."""
 
 from __future__ import annotations
 

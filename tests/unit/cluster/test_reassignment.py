@@ -1,4 +1,4 @@
-"""Reassignment goes add, wait, hand over, drop; it can be resumed, redirected and cancelled."""
+"""A reassignment adds replicas, waits, moves leadership and drops replicas. It can be resumed, redirected and cancelled."""
 
 from __future__ import annotations
 

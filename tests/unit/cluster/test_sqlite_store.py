@@ -1,4 +1,4 @@
-"""SqliteStore keeps the contract, between processes too, and what it promises beyond it."""
+"""SqliteStore satisfies the store contract and its own additional guarantees."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Topic configurations are accepted and refused exactly as Kafka 4.2 does (recorded from its LogConfig)."""
+"""Topic configurations are accepted and rejected exactly as in Kafka 4.2 (recorded from its LogConfig)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The informer shows what the store says, and goes on showing it when the store is away."""
+"""The view follows the store, and keeps its last state while the store is unavailable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judgement that `make conformance` rests on, and the page it writes."""
+"""The evaluation of results in `make conformance`, and the page that it writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""At the limits of what groups may take, groups at work go on and new ones are told why not."""
+"""At the broker's limits for groups, existing groups keep working and new groups get an explanatory error."""
 
 from __future__ import annotations
 

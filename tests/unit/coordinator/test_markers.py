@@ -1,4 +1,4 @@
-"""Markers on their way to the leaders of partitions, and questions to other coordinators, over scripted connections."""
+"""Sending transaction markers to partition leaders and queries to other coordinators, over scripted connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Committed group offsets go to the bucket: when, what, under which names, and what happens when that fails."""
+"""Snapshots of committed offsets in the bucket: their timing, contents and names, and failed uploads."""
 
 from __future__ import annotations
 

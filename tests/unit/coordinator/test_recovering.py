@@ -1,4 +1,4 @@
-"""A coordinator whose partition is recovering serves when it has what the bucket has, and not before. Time is virtual."""
+"""The coordinator of a recovering partition serves requests only after it has loaded the offsets from the bucket."""
 
 from __future__ import annotations
 

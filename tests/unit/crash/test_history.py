@@ -1,4 +1,4 @@
-"""The history checker finds every kind of contradiction, and none in a sound history."""
+"""The history checker detects every kind of violation, and accepts a valid history."""
 
 from __future__ import annotations
 

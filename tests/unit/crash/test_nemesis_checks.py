@@ -1,4 +1,4 @@
-"""The checkers behind the nemesis find what they are there for, and nothing in what is sound."""
+"""The checkers of the nemesis detect violations and accept valid histories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cut of an offset table is the table at one moment, whatever is written while it is taken."""
+"""A cut of an offset table is a point-in-time snapshot, even with concurrent writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The offset store: transactions of replayed logs, order of writing; housekeeping in slices."""
+"""The offset store: replayed transactions, write order, and incremental expiry."""
 
 from __future__ import annotations
 

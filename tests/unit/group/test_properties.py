@@ -1,11 +1,10 @@
-"""Random clients, clocks, failing appends and takeovers against what must always hold.
+"""The invariants of a group shard under random clients, clocks, failed appends and failovers.
 
-- Every ticket is answered exactly once, at the latest when all is quiet.
-- No group is stuck: when nobody asks any more and all timers have fired, every group is EMPTY or STABLE (here: EMPTY, as
-  nobody sends heartbeats).
-- A group's generation never goes back while the group exists.
-- What readers see of offsets is, at any moment, what a shard that reads the log would see.
-- Counters and maps of a group agree; every wait has a timer that ends it.
+- Every ticket gets exactly one response, at the latest when the shard is idle.
+- No group gets stuck. Once requests stop and all timers have fired, every group is EMPTY.
+- A group's generation never decreases while the group exists.
+- The visible offsets always equal those of a shard that replays the log.
+- A group's counters agree with its maps, and every wait has a timer that ends it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Each rule of compaction: what is cleanable and when, what stays of tombstones and producers, how segments merge."""
+"""The rules of compaction: cleanable ranges, retention of tombstones and producer state, and segment merging."""
 
 from __future__ import annotations
 

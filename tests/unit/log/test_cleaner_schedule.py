@@ -1,4 +1,4 @@
-"""The cleaner as a broker runs it: which log when, what failures lead to, and the process that does the work."""
+"""The cleaner in a broker: the choice of the next log, failure handling, and the worker process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What happens to a cleaning when its log is read, changed, closed or fails meanwhile, at every point between its steps."""
+"""A log is read, changed, closed or failed between any two steps of a cleaning."""
 
 from __future__ import annotations
 

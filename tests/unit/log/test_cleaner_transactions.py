@@ -1,4 +1,4 @@
-"""Compaction of transactional records: aborted ones go, committed ones count, and markers outlive what they decide."""
+"""Compaction removes aborted records, applies committed ones, and keeps markers longer than their transactions' records."""
 
 from __future__ import annotations
 

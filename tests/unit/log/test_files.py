@@ -1,4 +1,4 @@
-"""How many files thousands of partitions keep open, and what happens when there are no more to be had."""
+"""The number of open files with thousands of partitions, and running out of file descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log of which a part lies in the bucket: its two starts, what retention takes, and starting over behind that part."""
+"""A tiered log: its local and overall start offsets, retention, and restarting after the uploaded range."""
 
 from __future__ import annotations
 

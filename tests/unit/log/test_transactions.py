@@ -1,4 +1,4 @@
-"""Transactions in a log: what is open, what was aborted, and that both are known again after restarts and cuts."""
+"""A log tracks open and aborted transactions, and recovers both after restarts and truncations."""
 
 from __future__ import annotations
 

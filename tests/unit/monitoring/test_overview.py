@@ -1,4 +1,4 @@
-"""What the page at `/` shows, and the page itself."""
+"""The page at `/` and its data."""
 
 from __future__ import annotations
 

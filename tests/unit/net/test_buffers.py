@@ -1,4 +1,4 @@
-"""The pool alone: classes, the line, what is given back."""
+"""The buffer pool: size classes, the wait queue, and buffer reuse."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The inbox alone: how much it asks for, which is what bounds memory and avoids copies."""
+"""The read sizes of the inbox, which limit memory use and avoid copies."""
 
 from __future__ import annotations
 

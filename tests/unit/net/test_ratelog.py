@@ -1,4 +1,4 @@
-"""Strangers cannot fill the disk with log lines."""
+"""Unauthenticated clients cannot fill the disk with log lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A Cluster that wants rights says so where brokers do not ask for them."""
+"""A Cluster with authorization reports brokers that do not enforce it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the operator makes of the manifests that control access."""
+"""How the operator interprets the manifests that control access."""
 
 from __future__ import annotations
 

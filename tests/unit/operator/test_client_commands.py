@@ -1,4 +1,4 @@
-"""What the commands for records read, without a cluster: lines, places, properties, and habits."""
+"""Input parsing of the record commands: lines, positions, properties, and the syntax of similar tools."""
 
 from __future__ import annotations
 

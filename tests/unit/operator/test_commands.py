@@ -1,4 +1,4 @@
-"""The table of commands: whatever is in it can be called, and every command is in it."""
+"""The command table lists every command, and every entry can be called."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An API server's answer about settings is that of the broker's table, whose rules stand in the definitions."""
+"""The CRDs' validation rules for topic settings agree with the broker's table of settings."""
 
 from __future__ import annotations
 

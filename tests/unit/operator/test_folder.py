@@ -1,4 +1,4 @@
-"""A folder of manifests: what is applied, what is pruned, and above all what is not."""
+"""A directory of manifests: which objects are applied, which are pruned, and which must never be pruned."""
 
 from __future__ import annotations
 

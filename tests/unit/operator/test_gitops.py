@@ -1,6 +1,6 @@
-"""What tools that follow Git say about Clusters and Topics: Argo CD by a script of ours, Flux by expressions.
+"""The health of Clusters and Topics in GitOps tools: our script for Argo CD, and expressions for Flux.
 
-The script runs in the interpreter that Argo CD's is like (Lua 5.1), the statuses are those that the operator writes.
+The script runs on Lua 5.1, the version that Argo CD implements, with statuses that the operator writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A decision looks at partitions that need something, not at all that there are."""
+"""A decision examines only the partitions that need action."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The small pieces of the controller: liveness, pacing, conditions, durations, names of taken topics."""
+"""Small parts of the controller: liveness, pacing, conditions and durations."""
 
 from __future__ import annotations
 

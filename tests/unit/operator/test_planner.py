@@ -1,4 +1,4 @@
-"""Plans of moves: what people expect of small clusters, and what holds for random ones."""
+"""Rebalance plans: expected moves in small clusters, and invariants in random ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster objects that a restore makes: without a leader, recovering, above every epoch in the bucket."""
+"""A restore creates partitions that are leaderless and recovering, with epochs above all those in the bucket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The CEL rules, as `strandline dev` evaluates them. `tests/kubernetes/test_rules.py` asks an API server the same."""
+"""The CEL rules as `strandline dev` evaluates them.
+
+`tests/kubernetes/test_rules.py` runs the same cases on an API server.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`strandline tier restore` into the directory of `strandline dev`: what it makes, what it refuses, how it goes on."""
+"""`strandline tier restore` into a data directory of `strandline dev`: its results, its errors, and resuming it."""
 
 from __future__ import annotations
 

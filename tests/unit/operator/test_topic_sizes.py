@@ -1,4 +1,4 @@
-"""From what leaders say of their tiers to the columns of Topics and Clusters."""
+"""The sizes that leaders report are aggregated into the columns of Topics and Clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every trace in traces/*.txt gives the output that stands in it."""
+"""Every trace in traces/*.txt produces its recorded output."""
 
 from __future__ import annotations
 

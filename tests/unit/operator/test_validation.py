@@ -1,4 +1,4 @@
-"""Manifests are refused as the API server would refuse them, and the message says what to do."""
+"""Manifests are rejected as the API server would reject them, with a message that explains the fix."""
 
 from __future__ import annotations
 

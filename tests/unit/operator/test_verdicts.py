@@ -1,6 +1,7 @@
-"""No broker is judged dead by time alone: a late watch and a store that stood still look like brokers that are silent.
+"""Elapsed time alone never marks a broker dead, because a late watch or a stalled store also hides renewals.
 
-On virtual time: brokers that are only Leases, renewed every 3 s, and a controller over the simulator's store.
+The tests run on virtual time. The brokers are only Leases that renew every 3 s, and the controller uses the simulator's
+store.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A connection over a stream whose every byte the test moves."""
+"""A peer connection over a stream whose bytes the test delivers by hand."""
 
 from __future__ import annotations
 

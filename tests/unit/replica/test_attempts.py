@@ -1,4 +1,4 @@
-"""ISR changes of unknown outcome on the disk."""
+"""The on-disk record of ISR changes whose outcome is unknown."""
 
 from __future__ import annotations
 

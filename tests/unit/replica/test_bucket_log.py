@@ -1,4 +1,4 @@
-"""Records of a bucket: every offset, every time, whatever lies between, and what is wrong with them."""
+"""Reading records from a bucket by offset and by timestamp, including corrupt and missing objects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pace of copying, in virtual time, with producers and disks that are only numbers."""
+"""The pacing of replica catch-up, on virtual time with modelled producers and disks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""DeleteRecords is answered when every replica in sync has the new log start; followers are told of it at once."""
+"""DeleteRecords completes once every in-sync replica has the new log start offset, which followers learn immediately."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a filling disk slows producers down or refuses them, how slow, and when it ceases to."""
+"""When a filling disk throttles or rejects producers, at what rate, and when that ends."""
 
 from __future__ import annotations
 

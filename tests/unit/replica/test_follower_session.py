@@ -1,4 +1,4 @@
-"""A follower's incremental session: what is sent when."""
+"""The contents of each request in a follower's incremental fetch session."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copies of partitions that other brokers took over: when they are deleted, and who leads after a backup was put back."""
+"""When the copy of a reassigned partition is deleted, and which replica leads after a store backup is restored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a leader changes its ISR in the store, and what it believes while it does not know the outcome."""
+"""When a leader writes ISR changes to the store, and what it assumes while their outcome is unknown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The keeper of a leader's ISRs, over a real store and view: what it writes, and when."""
+"""A leader removes a stopping follower from the ISR, with a real store and view."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What counts as committed, who may join, who lags: the leader's bookkeeping as data."""
+"""The leader's bookkeeping: the high watermark, which followers may join the ISR, and which are lagging."""
 
 from __future__ import annotations
 

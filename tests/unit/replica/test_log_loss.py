@@ -1,4 +1,4 @@
-"""Which failed logs are taken back, and which end the process."""
+"""Which failed logs are reopened, and which force the process to exit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A leader that is new, or refused what came before, answers a gap in a sequence so that clients retry in order."""
+"""After a leader change or a rejected batch, a sequence gap gets an error that makes clients retry in order."""
 
 from __future__ import annotations
 

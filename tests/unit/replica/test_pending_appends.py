@@ -1,4 +1,4 @@
-"""Appends that wait to be acknowledged: who is told what when that does not happen, and who stays."""
+"""Appends that await acknowledgement: which ones fail on each event, and with which error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A leader whose partition is recovering: what it does not do before it may, and how its log begins anew."""
+"""The leader of a recovering partition: its restrictions until recovery ends, and how it resets its log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower that left the ISR joins again by a fetch, not by what it had when it left: it may be dead."""
+"""A follower that left the ISR must fetch again before it rejoins, because it may be dead."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A leader that resumes its epoch counts from its first moment whom the store may have taken in before it stopped."""
+"""A leader that resumes its epoch immediately counts the replicas that it may have added to the ISR before it stopped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a broker takes its roles while the cluster state goes on changing."""
+"""A broker applies its roles while the cluster state keeps changing."""
 
 from __future__ import annotations
 

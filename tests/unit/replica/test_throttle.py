@@ -1,4 +1,4 @@
-"""Limits of replication, in virtual time."""
+"""Replication throttles, on virtual time."""
 
 from __future__ import annotations
 

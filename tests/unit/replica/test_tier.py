@@ -1,4 +1,4 @@
-"""A tiered partition at its leader: what it may say of the bucket, look-ups across both tiers, a log start for both."""
+"""A tiered partition at its leader: the state that it reports, and lookups and the log start offset across both tiers."""
 
 from __future__ import annotations
 

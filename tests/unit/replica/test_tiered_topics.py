@@ -1,4 +1,4 @@
-"""Which partitions get a part in the bucket."""
+"""Which partitions are tiered."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions that nobody ends: who learns of them, and when."""
+"""When hanging transactions are detected, and where they are reported."""
 
 from __future__ import annotations
 

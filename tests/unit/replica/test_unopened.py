@@ -1,4 +1,4 @@
-"""Logs that cannot be opened when the broker starts: tried again, and judged when they can be."""
+"""Logs that fail to open at startup are retried, and checked for lost records once they open."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Segments on their way to the bucket: what they take along, how many at once, how fast."""
+"""Segment uploads: the contents of the objects, the concurrency limit and the rate limit."""
 
 from __future__ import annotations
 

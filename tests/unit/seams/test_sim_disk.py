@@ -1,4 +1,4 @@
-"""The simulated disk loses all that the contract allows, and nothing that it does not."""
+"""The simulated disk can lose everything that the disk contract allows, and nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decisions of access rules: Kafka's cases by name, and any others against a model that looks at every rule."""
+"""ACL decisions: Kafka's named cases, and random cases against a model that scans every ACL."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tokens as Kubernetes, Keycloak and others make them, and tokens that must not let anybody in."""
+"""Tokens from Kubernetes, Keycloak and other issuers, and tokens that must be rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose quota counts, and the delay that follows from it."""
+"""Which quota applies to a client, and the resulting throttle time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""That the disk is looked at, and what is said of it."""
+"""Disk usage is sampled and reported."""
 
 from __future__ import annotations
 

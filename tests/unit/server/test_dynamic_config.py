@@ -1,4 +1,4 @@
-"""What a running broker takes over, and what it says of its directory."""
+"""The dynamic settings that a running broker applies, and its description of its log directory."""
 
 from __future__ import annotations
 

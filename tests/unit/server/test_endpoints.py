@@ -1,4 +1,4 @@
-"""Which guard a listener gets, and what others are told of listeners when this broker's place changes."""
+"""The authentication of each listener, and the endpoints that a broker announces when its placement changes."""
 
 from __future__ import annotations
 

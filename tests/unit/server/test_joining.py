@@ -1,4 +1,4 @@
-"""How long a start waits for the store, the Lease and its own preparation."""
+"""How long a starting broker waits for the store, its Lease and its own warm-up."""
 
 from __future__ import annotations
 

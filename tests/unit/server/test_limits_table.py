@@ -1,8 +1,8 @@
-"""The tables in docs/reference/limits.md, compared with the program.
+"""Compares the tables in docs/reference/limits.md with the code.
 
-A row names a setting (`max_connections`) or a constant by its path in `strandline_broker`: `monitoring.http.HTTP_IDLE_S`,
-or a dataclass field. Its default is written as people do: `10,000`, `16 KiB`, `30 s`, `none`. To add a row, nothing
-has to change here.
+A row names a setting (`max_connections`), or a constant or dataclass field by its path in `strandline_broker`
+(`monitoring.http.HTTP_IDLE_S`). Its default is in human-readable form: `10,000`, `16 KiB`, `30 s`, `none`. A new row needs
+no change here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How soon a local disk is rid of what is in the bucket: after the release, by age, a little at a time."""
+"""Local retention deletes uploaded segments incrementally, once they are released and exceed the size or age limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a process with few descriptors does with them."""
+"""How a broker divides a low limit of file descriptors."""
 
 from __future__ import annotations
 

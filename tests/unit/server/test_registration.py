@@ -1,4 +1,4 @@
-"""What a broker says in its Lease, how long its last words may take, and that a successor silences it."""
+"""The contents of a broker's Lease, the timeout of its final update, and fencing by a successor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the process of a broker says and finds out before there is a broker."""
+"""The checks and warnings of the broker process before the broker starts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster state on a broker's volume: what changed is appended, and older versions are not led astray."""
+"""The cluster state on a broker's volume. Changes are appended, and older versions never act on stale state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a disk that refused a write is believed again, and what is said of it meanwhile."""
+"""When a disk that failed a write is considered healthy again, and how it is reported meanwhile."""
 
 from __future__ import annotations
 

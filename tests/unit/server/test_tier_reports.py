@@ -1,4 +1,4 @@
-"""What a broker shows of tiered storage, in /v1/partitions and in its metrics."""
+"""The tiered storage state that a broker reports in /v1/partitions and in its metrics."""
 
 from __future__ import annotations
 

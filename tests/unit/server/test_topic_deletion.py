@@ -1,6 +1,6 @@
-"""A topic is deleted, step by step as ADR 0012 has it, and everything ends between any two of the steps.
+"""Topic deletion (ADR 0012) survives a crash between any two of its steps.
 
-The steps of the controller are its own pure transitions; brokers are a recorder and a sweeper each, over one bucket.
+The controller's steps are its real pure transitions. Each broker is a recorder and a sweeper on a shared bucket.
 """
 
 from __future__ import annotations

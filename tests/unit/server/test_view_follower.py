@@ -1,4 +1,4 @@
-"""When roles are taken as the view says, and what is left to do while that cannot be kept on this disk."""
+"""When a broker applies the roles in its view, and what it still does while it cannot save the view to disk."""
 
 from __future__ import annotations
 

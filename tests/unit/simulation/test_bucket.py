@@ -1,4 +1,4 @@
-"""The simulated bucket: what is on its way, what comes late, what traps do; and that each check of the ledger can fail."""
+"""The simulated bucket's in-flight requests, late writes and traps. Each check of the ledger can fail."""
 
 from __future__ import annotations
 

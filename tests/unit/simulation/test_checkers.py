@@ -1,4 +1,4 @@
-"""The checkers can fail: each contradiction they look for, made by hand."""
+"""The simulator's checkers detect a constructed example of each violation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The virtual loop: time that nobody waits for, processes that end without a word, and runs that cannot end."""
+"""The virtual loop: skipping time, killing processes, and detecting runs that cannot finish."""
 
 from __future__ import annotations
 

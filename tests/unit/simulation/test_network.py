@@ -1,4 +1,4 @@
-"""The simulated network delivers in order, late, not at all or never again, as it is told."""
+"""The simulated network orders, delays and drops data as configured."""
 
 from __future__ import annotations
 

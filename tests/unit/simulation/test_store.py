@@ -1,4 +1,4 @@
-"""The simulator's store keeps the contract of all cluster stores, and does wrong only what it is told to."""
+"""The simulator's store satisfies the store contract, and fails only when a fault is injected."""
 
 from __future__ import annotations
 

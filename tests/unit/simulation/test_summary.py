@@ -1,4 +1,4 @@
-"""Adding up results, also those that were kept in files."""
+"""Aggregation of simulator results, including those recorded in files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients with transactions read and write what they should, and what contradicts their rules is found."""
+"""The simulator's transactional clients read and write correctly, and its checks detect violations."""
 
 from __future__ import annotations
 

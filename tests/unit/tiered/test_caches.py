@@ -1,4 +1,4 @@
-"""The two caches of chunks: bounds, order of eviction, damage, full disks."""
+"""The two chunk caches: size limits, eviction order, corruption and full disks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tiering protocol asks of a bucket, done in one: each effect, and what it answers when that goes wrong."""
+"""Executes each effect of the tiering protocol on a bucket, and checks its result on success and on failure."""
 
 from __future__ import annotations
 

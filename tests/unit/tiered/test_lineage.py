@@ -1,4 +1,4 @@
-"""Which cluster in a bucket is the predecessor of a new Cluster, and the record that tells."""
+"""The choice of a new Cluster's predecessor in a bucket, and the cluster record on which it is based."""
 
 from uuid import UUID
 

@@ -1,4 +1,4 @@
-"""Listings taken apart: partitions one after the other, topics behind them."""
+"""Grouping a bucket listing by partition and topic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Topic manifests and offset snapshots in a bucket: the greatest counts, the others go, and nothing is passed over."""
+"""The newest topic manifest or offset snapshot applies, older ones are deleted, and a corrupt one is never skipped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a bucket can do and what it costs."""
+"""Probing a bucket's capabilities and estimating its cost."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The remote reader: right bytes under any interleaving, within its bounds, and no request that another one has made.
+"""The remote reader returns correct bytes under any interleaving, stays within its limits, and never duplicates a request.
 
-All on virtual time: a request takes seconds here, and the tests milliseconds.
+All tests run on virtual time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A restore's part in the bucket: it writes what is sound, goes on after interruptions, and only reads the old prefix."""
+"""A restore writes only valid objects, resumes after interruptions, and never modifies the source prefix."""
 
 from __future__ import annotations
 

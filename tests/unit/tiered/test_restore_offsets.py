@@ -1,4 +1,4 @@
-"""Committed offsets of a restored cluster: never above what is restored, never of what is not."""
+"""Restored offsets never exceed the restored log end, and exist only for restored topics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a restore decides: which objects, which manifests, which epochs; and what stands in its way."""
+"""The objects, manifests and epochs in a restore plan, and the problems that block it."""
 
 from __future__ import annotations
 

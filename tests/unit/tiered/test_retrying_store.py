@@ -1,4 +1,4 @@
-"""Retries: what is tried again, for how long, and what an unknown outcome turns out to be. All on virtual time."""
+"""Which object store requests are retried and for how long, and how unknown outcomes are resolved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What foreign errors become, and how a bucket is named."""
+"""The mapping of S3 errors to store errors, and the parsing of bucket URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What somebody without a leadership may say of objects that no manifest needs."""
+"""How a tool that is not the leader classifies objects that no manifest references."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The format of segment objects: byte by byte, and what becomes of every damaged byte."""
+"""The byte format of segment objects, and the detection of every corrupt byte."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deleted topics in a bucket: what goes, what stays, and that a sweep may end anywhere and be begun by anybody."""
+"""Sweeping deleted topics from a bucket. A sweep can be interrupted anywhere and resumed by any broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Damage of every kind is found and named; what a leader may do meanwhile is no damage."""
+"""Verification reports every kind of corruption, and does not mistake a leader's concurrent changes for it."""
 
 from __future__ import annotations
 

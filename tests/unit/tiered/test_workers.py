@@ -1,4 +1,4 @@
-"""Workers share what is to be done; the first failure ends all, and is not mistaken for a cancellation."""
+"""Workers share a queue. The first failure stops all of them and is not mistaken for a cancellation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a broker says of its bucket in its Lease, and when."""
+"""The bucket health that a broker reports in its Lease, and when it changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a broker does for its tiered partitions as time goes by: sealing by age, retention, scrubs."""
+"""The periodic tiering tasks of a broker: sealing by age, retention and scrubs."""
 
 from __future__ import annotations
 

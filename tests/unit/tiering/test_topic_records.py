@@ -1,4 +1,4 @@
-"""Topic manifests: what a broker has to say of which topics, and when it says it."""
+"""Which broker writes each topic manifest, with what contents, and when."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Purged topics are swept out of the bucket: by whom, when, and again."""
+"""Which broker sweeps purged topics from the bucket, and on what schedule."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients of a transaction coordinator see, step by step."""
+"""The transaction coordinator's responses to its clients, step by step."""
 
 from __future__ import annotations
 

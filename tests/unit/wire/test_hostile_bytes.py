@@ -1,4 +1,4 @@
-"""Whatever bytes come in, a decoder returns a value or raises DecodeError, and takes no more memory than they allow."""
+"""For any input, a decoder returns a value or raises DecodeError, and its memory use is bounded by the input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Helm chart, as Helm renders it. Without `helm` (in PATH or $KUBE_ASSETS) only the written manifests are looked at."""
+"""The rendered Helm chart. Without `helm` in PATH or $KUBE_ASSETS, only the generated manifests are checked."""
 
 from __future__ import annotations
 

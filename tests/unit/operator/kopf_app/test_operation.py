@@ -1,4 +1,4 @@
-"""What runs for one Cluster ends together."""
+"""All tasks of one Cluster stop together."""
 
 from __future__ import annotations
 

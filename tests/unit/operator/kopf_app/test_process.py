@@ -1,4 +1,4 @@
-"""The lock, Events, deletions, Topics without a Cluster, and the loop around everything."""
+"""The operator's leader lock, Events, deletions, Topics without a Cluster, and the restart loop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Cluster chooses for its brokers and their pods, and what it may not."""
+"""The broker and pod settings that a Cluster may and may not choose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The objects of some Clusters, byte for byte. `STRANDLINE_REWRITE_GOLDEN=1` writes the files anew: read the difference."""
+"""Compares the objects of sample Clusters with golden files.
+
+`STRANDLINE_REWRITE_GOLDEN=1` regenerates the files. Review the diff afterwards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who brokers are, for Kubernetes and for the bucket."""
+"""The brokers' identity in Kubernetes and their credentials for the bucket."""
 
 from __future__ import annotations
 

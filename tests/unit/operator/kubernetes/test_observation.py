@@ -1,4 +1,4 @@
-"""What of a Cluster stays as it is when the operator becomes another, and when it does not."""
+"""Which parts of a running Cluster an operator upgrade preserves, and which it changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What must hold of the objects of every Cluster."""
+"""Invariants of the Kubernetes objects of every Cluster."""
 
 from __future__ import annotations
 
