@@ -261,3 +261,13 @@ def test_every_view_fits_a_small_dark_screen(console: Page) -> None:
         assert console.evaluate("document.documentElement.scrollWidth") <= width, route
     background = console.evaluate("getComputedStyle(document.body).backgroundColor")
     assert sum(map(int, re.findall(r"\d+", background))) < 200
+
+
+def test_a_time_without_a_date_is_today_in_the_browser(console: Page) -> None:
+    console.clock.set_fixed_time(datetime.fromtimestamp(START_MS / 1000 + 123, BROWSER_ZONE))
+    visit(console, "topics/orders")
+    console.get_by_label("Start from").select_option("Time")
+    moment = datetime.fromtimestamp(START_MS / 1000 + 123, BROWSER_ZONE)
+    console.get_by_role("textbox", name="Time").fill(f"{moment:%H:%M:%S}")
+    console.keyboard.press("Enter")
+    expect(keys(console).first).to_have_text("order-123")
