@@ -95,7 +95,7 @@ def test_commands_within_sentences_exist() -> None:
         context = click.Context(main)
         options = {"--help"}
         for word in words:
-            if isinstance(command, Commands) and (word[0] != "-" or command.meant(word)):
+            if isinstance(command, Commands) and (word[0] != "-" or command.resolve_name(word)):
                 inner = command.get_command(context, word)
                 options |= {word}
                 assert inner is not None or command is not main, f"{page}: there is no command {words}"

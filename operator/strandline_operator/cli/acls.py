@@ -58,16 +58,20 @@ class Selection:
         return (
             pattern in ("any", "match", acl.pattern_type.lower())
             and _any(
-                acl.applies_to(*one) if wildcards else one == (acl.resource_type, acl.resource_name)
-                for one in self.resources
+                acl.applies_to(*resource) if wildcards else resource == (acl.resource_type, acl.resource_name)
+                for resource in self.resources
             )
             and _any(
                 permission == acl.permission and acl.principal in (name, "User:*" if wildcards else name)
                 for permission, name in self.principals
             )
-            and _any(acl.affects(one) if wildcards else acl.operation == one for one in self.operations)
             and _any(
-                normal_host(acl.host) in (normal_host(one), "*" if wildcards else None) for one in self.hosts
+                acl.affects(operation) if wildcards else acl.operation == operation
+                for operation in self.operations
+            )
+            and _any(
+                normal_host(acl.host) in (normal_host(host), "*" if wildcards else None)
+                for host in self.hosts
             )
         )
 
@@ -170,14 +174,14 @@ def acls() -> None:
 @cluster_options
 def list_(selection: Selection, pattern: str, output: str, target: Target) -> None:
     """List all ACLs, or those that affect the named principals, resources and operations."""
-    every = list_acls(target.admin())
-    found = [one for one in every if selection.matches(one, pattern)]
-    items = [dict(zip(_FIELDS, astuple(one), strict=True)) for one in found]
-    if print_object(output, {"items": items}, (f"acl/{':'.join(astuple(one))}" for one in found)):
+    all_acls = list_acls(target.admin())
+    found = [acl for acl in all_acls if selection.matches(acl, pattern)]
+    items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in found]
+    if print_object(output, {"items": items}, (f"acl/{':'.join(astuple(acl))}" for acl in found)):
         return
     if found:
         _print(found)
-    elif every:
+    elif all_acls:
         click.echo("no ACL matches; list all with: strandline acls", err=True)
         if (
             selection.resources
@@ -204,7 +208,7 @@ def create(selection: Selection, pattern: str, target: Target) -> None:
     """
     wanted = combinations(selection, pattern)
     admin = target.admin()
-    if denied := sorted({one.principal for one in wanted if one.permission == "Deny"}):
+    if denied := sorted({acl.principal for acl in wanted if acl.permission == "Deny"}):
         warn(f"Deny overrides every Allow rule, so this takes access from {', '.join(denied)} immediately")
     _report(wanted, create_acls(admin, wanted), "created")
 
@@ -225,7 +229,7 @@ def combinations(selection: Selection, pattern: str) -> list[Acl]:
                 f"{name} would match nothing: use * alone for all names, or a prefix without * and "
                 "--resource-pattern-type prefixed"
             )
-        known = sorted(one.text for one in (*OPERATIONS[ResourceType.parse(kind)], Operation.ALL))
+        known = sorted(allowed.text for allowed in (*OPERATIONS[ResourceType.parse(kind)], Operation.ALL))
         if set(known).isdisjoint(selection.operations):
             raise click.UsageError(f"the operations of a {kind} are {', '.join(known)}; name one of them")
         pairs += [(kind, name, operation) for operation in selection.operations if operation in known]
@@ -234,7 +238,7 @@ def combinations(selection: Selection, pattern: str) -> list[Acl]:
     return sorted(
         {
             Acl(
-                who,
+                principal_name,
                 kind,
                 name,
                 "Literal" if kind == "Cluster" else pattern.title(),
@@ -242,7 +246,7 @@ def combinations(selection: Selection, pattern: str) -> list[Acl]:
                 permission,
                 host,
             )
-            for permission, who in selection.principals
+            for permission, principal_name in selection.principals
             for kind, name, operation in pairs
             for host in selection.hosts or ["*"]
         }
@@ -264,7 +268,7 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
     if not any(astuple(selection)):
         raise click.UsageError("select the ACLs, for example with --principal NAME or --topic NAME")
     pattern = pattern or ("literal" if selection.resources else "any")
-    found = [one for one in list_acls(target.admin()) if selection.matches(one, pattern)]
+    found = [acl for acl in list_acls(target.admin()) if selection.matches(acl, pattern)]
     if not found:
         raise click.ClickException(
             "no ACL matches; list them with: strandline acls, and select a prefix with --resource-pattern-type prefixed"
@@ -276,7 +280,7 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
         ("Allow", "{} will lose the access that these ACLs allow"),
         ("Deny", "{} may gain the access that these ACLs deny"),
     ):
-        if affected := sorted({one.principal for one in found if one.permission == permission}):
+        if affected := sorted({acl.principal for acl in found if acl.permission == permission}):
             warn(effect.format(", ".join(affected)))
     confirm("Delete these ACLs?", yes=yes, preview=lambda: _print(found))
     with python_client.connect(target) as admin:
@@ -285,8 +289,8 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
 
 def _report(wanted: Sequence[Acl], failures: dict[Acl, str], done: str) -> None:
     """Print the ACLs that were changed. Raises ClickException for the others."""
-    if changed := [one for one in wanted if one not in failures]:
-        print_table((*_COLUMNS, "RESULT"), [(*astuple(one), done) for one in changed])
+    if changed := [acl for acl in wanted if acl not in failures]:
+        print_table((*_COLUMNS, "RESULT"), [(*astuple(acl), done) for acl in changed])
     if failures:
         count = f"{len(failures)} of {len(wanted)} ACLs" if len(wanted) > 1 else "ACL"
         raise click.ClickException(f"{count} not {done}: " + "\n".join(dict.fromkeys(failures.values())))

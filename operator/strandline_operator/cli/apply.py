@@ -55,7 +55,7 @@ _REPLICAS = "replicas"
 
 POLL_INTERVAL_S = 1.0
 # The pause between polls is at least this multiple of the time that a poll takes.
-REST_FACTOR = 20
+POLL_PAUSE_FACTOR = 20
 POLLS_BEFORE_PRUNING = 2
 # Kind and name of an object.
 Key = tuple[str, str]
@@ -291,14 +291,14 @@ class FolderSync:
         self,
         path: Path,
         store: SqliteStore,
-        say: Callable[[str], None],
+        report: Callable[[str], None],
         *,
         keep_replicas: bool = False,
         config: Mapping[str, str] | None = None,
     ) -> None:
         self._path = path
         self._store = store
-        self._report = say
+        self._report = report
         self._keep_replicas = keep_replicas
         self._config = dict(config or {})
         self._signature: Signature | None = None
@@ -314,7 +314,7 @@ class FolderSync:
     async def follow(self) -> None:
         """Poll the directory until cancelled."""
         while True:
-            await asyncio.sleep(max(POLL_INTERVAL_S, REST_FACTOR * self._poll_duration_s))
+            await asyncio.sleep(max(POLL_INTERVAL_S, POLL_PAUSE_FACTOR * self._poll_duration_s))
             try:
                 await self.sync()
             except StoreError as error:
@@ -352,7 +352,10 @@ class FolderSync:
         await self._prune(content)
         if self._signature is None:
             await self._report_leftovers(
-                {(kind, name.rpartition("/")[2]) for kind, name in (one.key for one in content.documents)}
+                {
+                    (kind, name.rpartition("/")[2])
+                    for kind, name in (document.key for document in content.documents)
+                }
             )
         self._signature = signature
         return present
@@ -411,7 +414,9 @@ class FolderSync:
     def _replicas_changed(self, before: Document | None, document: Document) -> bool:
         if before is None:
             return not self._keep_replicas
-        was, now = ((_REPLICAS in one.given, one.object["spec"][_REPLICAS]) for one in (before, document))
+        was, now = (
+            (_REPLICAS in version.given, version.object["spec"][_REPLICAS]) for version in (before, document)
+        )
         return was != now
 
     async def _prune(self, content: FolderContent) -> None:
@@ -463,7 +468,11 @@ def _with_source(document: Document) -> Document:
 
 
 def _topic_names(content: FolderContent) -> set[str]:
-    return {Topic.from_object(one.object).topic_name for one in content.documents if one.key[0] == TOPIC}
+    return {
+        Topic.from_object(document.object).topic_name
+        for document in content.documents
+        if document.key[0] == TOPIC
+    }
 
 
 async def _delete(store: SqliteStore, kind: str, name: str, *, still_declared: Container[str]) -> bool:

@@ -235,29 +235,33 @@ class ApplyPlanner:
 
     @cached_property
     def _clusters(self) -> list[Object]:
-        return [one.object for one in self._documents if one.key[0] == CLUSTER]
+        return [document.object for document in self._documents if document.key[0] == CLUSTER]
 
     @cached_property
     def _own_namespaces(self) -> set[str]:
         return {
             DEFAULT_NAMESPACE,
-            *(one["metadata"].get("namespace") or DEFAULT_NAMESPACE for one in self._clusters),
+            *(cluster["metadata"].get("namespace") or DEFAULT_NAMESPACE for cluster in self._clusters),
         }
 
     @cached_property
     def _has_tenants(self) -> bool:
         stored = [self._world.cluster.spec] if self._world.cluster is not None else []
-        return any(spec.get("tenants") for spec in (*stored, *(one["spec"] for one in self._clusters)))
+        return any(
+            spec.get("tenants") for spec in (*stored, *(cluster["spec"] for cluster in self._clusters))
+        )
 
     @cached_property
     def _names(self) -> Counter[tuple[str, str]]:
-        return Counter((one.key[0], one.object["metadata"]["name"]) for one in self._documents)
+        return Counter((document.key[0], document.object["metadata"]["name"]) for document in self._documents)
 
     def scale_down_problem(self, change: ObjectChange) -> str:
         """Return why the brokers that a change removes cannot be emptied; an empty string if they can."""
         if change.new["kind"] != CLUSTER:
             return ""
-        pending = (Topic.from_object(one.object) for one in self._documents if one.key[0] == TOPIC)
+        pending = (
+            Topic.from_object(document.object) for document in self._documents if document.key[0] == TOPIC
+        )
         return scale_down_problem(self._world, Cluster.from_object(change.new), pending)
 
     def _plan_cluster(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
@@ -279,7 +283,7 @@ class ApplyPlanner:
         if warning := scale_down_warning(self._world, after):
             notes.append(warning)
         if self._has_topics:
-            defaults = (replace(self._world, cluster=one).topic_defaults for one in (before, after))
+            defaults = (replace(self._world, cluster=version).topic_defaults for version in (before, after))
             losses += (f"the default of {loss}" for loss in config_losses(*defaults))
         owner = self._manifest_name(old, wanted)
         if losses and owner not in (None, name) and not self._force:

@@ -237,10 +237,12 @@ class Target:
             return self.server
         import asyncio
 
-        return asyncio.run(_stored_addresses(self.folder, self.settings.get("security.protocol", "").upper()))
+        return asyncio.run(
+            _stored_addresses(self.existing_data_dir, self.settings.get("security.protocol", "").upper())
+        )
 
     @property
-    def folder(self) -> Path:
+    def existing_data_dir(self) -> Path:
         """The data directory. Raises ClickException if it contains no cluster."""
         if not DataDir(self.data_dir).store_file.exists():
             raise click.ClickException(
@@ -370,12 +372,16 @@ class Target:
             timeout_s = max(_FIRST_PROBE_S, min(2 * timeout_s, end - time.monotonic()))
 
     def _require_reachable(self, brokers: Iterable[Any]) -> None:
-        advertised.require_reachable(self.addresses, {one.id: (one.host, one.port) for one in brokers})
+        advertised.require_reachable(
+            self.addresses, {broker.id: (broker.host, broker.port) for broker in brokers}
+        )
 
     def _explain_connection_failure(self, error: KafkaError) -> str:
         from confluent_kafka import KafkaError as Kafka
 
-        causes = [one for one in self.failures if one.code() != Kafka._ALL_BROKERS_DOWN] or [error]
+        causes = [failure for failure in self.failures if failure.code() != Kafka._ALL_BROKERS_DOWN] or [
+            error
+        ]
         reason = _reason(causes[-1].str())
         if causes[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
             step = "check security.protocol, sasl.* and ssl.* in the file of --properties"
@@ -498,7 +504,7 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
     return {
         name
         for name, allowed in found.items()
-        if allowed is None or operation in {one.name for one in allowed}
+        if allowed is None or operation in {permitted.name for permitted in allowed}
     }
 
 
@@ -545,7 +551,7 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
             else:
                 import asyncio
 
-                found = asyncio.run(_stored_names(target.folder, kind))
+                found = asyncio.run(_stored_names(target.existing_data_dir, kind))
         except Exception:  # noqa: BLE001 - an error message would corrupt the user's command line
             return []
         # Internal topics are offered only after the user has typed a prefix.
@@ -564,16 +570,16 @@ def _fetch_names(target: Target, kind: str) -> list[str]:
             .list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S)
             .result(_COMPLETION_TIMEOUT_S)
         )
-        return [one.group_id for one in listed.valid]
+        return [group.group_id for group in listed.valid]
     found = target.metadata()
-    return [str(one) for one in (found.brokers if kind == "brokers" else found.topics)]
+    return [str(name) for name in (found.brokers if kind == "brokers" else found.topics)]
 
 
-async def _stored_names(folder: Path, kind: str) -> list[str]:
+async def _stored_names(data_dir: Path, kind: str) -> list[str]:
     from strandline_broker.cluster.model import LEASE, PARTITION_SET, BrokerLease, PartitionSet
 
-    async with open_store(folder) as store:
+    async with open_store(data_dir) as store:
         if kind == "brokers":
             return [str(BrokerLease.from_object(obj).broker_id) for obj in (await store.list(LEASE))[0]]
         slices = [PartitionSet.from_object(obj) for obj in (await store.list(PARTITION_SET))[0]]
-    return [one.topic_name for one in slices if not one.deleting]
+    return [slice_.topic_name for slice_ in slices if not slice_.deleting]

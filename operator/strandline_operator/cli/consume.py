@@ -158,7 +158,7 @@ def consume(
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
     admin = target.admin()
-    numbers = [one.id for one in find_topic(admin, topic).partitions]
+    numbers = [info.id for info in find_topic(admin, topic).partitions]
     if partition is not None and partition not in numbers:
         raise click.ClickException(f"{topic} has no partition {partition}, only 0 to {len(numbers) - 1}")
     partitions = [(topic, number) for number in numbers if partition in (None, number)]
@@ -198,25 +198,27 @@ def _ends(
     """Return each partition's end offset, and separately the ends that an open transaction has lowered."""
     ends = locate(target, admin, partitions, end)
     stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
-    blocked = {one: offset for one, offset in stable.items() if offset < ends[one]}
+    blocked = {partition: offset for partition, offset in stable.items() if offset < ends[partition]}
     return ends | blocked, blocked
 
 
 def _note_empty_range(admin: AdminClient, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
     """Explain why no existing record will be printed, if --from is at or after the end of every partition."""
     latest = list_offsets(admin, first, "latest")
-    if all(first[one] >= offset for one, offset in latest.items()):
+    if all(first[partition] >= offset for partition, offset in latest.items()):
         highest = max(latest.values(), default=0)
         click.echo(f"no records at or after --from; the highest end offset is {highest}", err=True)
-    elif ends and all(first[one] >= offset for one, offset in ends.items()):
+    elif ends and all(first[partition] >= offset for partition, offset in ends.items()):
         click.echo("no records between --from and --to; the position of --to is excluded", err=True)
 
 
 def _open_transactions(blocked: dict[Partition, int]) -> str:
-    places = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(blocked.items())]
-    more = f" and {len(places) - _NAMED_PARTITIONS} more" if len(places) > _NAMED_PARTITIONS else ""
+    locations = [
+        f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(blocked.items())
+    ]
+    more = f" and {len(locations) - _NAMED_PARTITIONS} more" if len(locations) > _NAMED_PARTITIONS else ""
     return (
-        f"stopped before an open transaction in {', '.join(places[:_NAMED_PARTITIONS])}{more}; wait for later records "
+        f"stopped before an open transaction in {', '.join(locations[:_NAMED_PARTITIONS])}{more}; wait for later records "
         "with --follow, or read them with --property isolation.level=read_uncommitted"
     )
 
@@ -246,21 +248,27 @@ class _Reader:
         from confluent_kafka import TopicPartition
 
         self._ends = ends
-        self._unfinished = {one for one, offset in first.items() if not ends or offset < ends[one]}
-        self._consumer.assign([TopicPartition(*one, first[one]) for one in self._unfinished])
+        self._unfinished = {
+            partition for partition, offset in first.items() if not ends or offset < ends[partition]
+        }
+        self._consumer.assign(
+            [TopicPartition(*partition, first[partition]) for partition in self._unfinished]
+        )
 
     def join(self, topic: str, blocked: dict[Partition, int]) -> None:
         """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
 
         def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
-            self._unfinished = {(one.topic, one.partition) for one in partitions}
+            self._unfinished = {(partition.topic, partition.partition) for partition in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
             # librdkafka reports no end for a partition whose position is after an open transaction.
-            stalled = [one for one in partitions if (one.topic, one.partition) in blocked]
-            for one in consumer.committed(stalled, timeout=TIMEOUT_S) if stalled else ():
-                if one.offset > blocked[one.topic, one.partition]:
-                    self._unfinished.discard((one.topic, one.partition))
+            stalled = [
+                partition for partition in partitions if (partition.topic, partition.partition) in blocked
+            ]
+            for partition in consumer.committed(stalled, timeout=TIMEOUT_S) if stalled else ():
+                if partition.offset > blocked[partition.topic, partition.partition]:
+                    self._unfinished.discard((partition.topic, partition.partition))
 
         self._unfinished = {(topic, _UNKNOWN)}
         self._consumer.subscribe([topic], on_assign=assigned)
@@ -321,17 +329,17 @@ def _headers(message: Message) -> list[tuple[str, bytes | None]]:
 
 
 def _header(text: str) -> tuple[str, bytes | None]:
-    name, there, value = text.partition("=")
-    return name, value.encode() if there else None
+    name, equals, value = text.partition("=")
+    return name, value.encode() if equals else None
 
 
 def _is_wanted(message: Message, key: str | None, headers: Sequence[tuple[str, bytes | None]]) -> bool:
     """Return whether a record matches the key filter and all header filters."""
     if key is not None and _bytes(message.key()) != key.encode():
         return False
-    there = _headers(message) if headers else []
+    present = _headers(message) if headers else []
     return all(
-        any(name == wanted and value in (None, found) for name, found in there) for wanted, value in headers
+        any(name == wanted and value in (None, found) for name, found in present) for wanted, value in headers
     )
 
 

@@ -53,7 +53,7 @@ def _scan(
     yield from ranges.keys() - pending
     if not pending:
         return
-    consumer.incremental_assign([TopicPartition(*one, ranges[one].start) for one in pending])
+    consumer.incremental_assign([TopicPartition(*assigned, ranges[assigned].start) for assigned in pending])
     deadline = time.monotonic() + timeout_s
     while pending:
         message = consumer.poll(0.2)
@@ -86,7 +86,7 @@ def locate(
     if position.kind is not Kind.OFFSET or position.number >= 0:
         return offsets
     readable = permitted_topics(admin, {topic for topic, _ in offsets}, "READ")
-    first = list_offsets(admin, [one for one in offsets if one[0] in readable], "earliest")
+    first = list_offsets(admin, [part for part in offsets if part[0] in readable], "earliest")
     starts = list_offsets(admin, first, "latest", committed=target.reads_committed)
     missing = dict.fromkeys(starts, -position.number)
     window = -position.number
@@ -99,12 +99,12 @@ def locate(
     with target.consumer(_SETTINGS) as consumer:
         # Search backwards in windows that grow, until each partition has enough records or is read to its beginning.
         while missing:
-            ranges = {one: range(max(first[one], starts[one] - window), starts[one]) for one in missing}
-            found = {one: deque(maxlen=count) for one, count in missing.items()}
-            for one in _scan(consumer, ranges, visit, RECORD_TIMEOUT_S):
-                missing[one] -= len(found[one])
-                starts[one] = ranges[one].start if missing[one] else found[one][0]
-            missing = {one: count for one, count in missing.items() if count and starts[one] > first[one]}
+            ranges = {part: range(max(first[part], starts[part] - window), starts[part]) for part in missing}
+            found = {part: deque(maxlen=count) for part, count in missing.items()}
+            for part in _scan(consumer, ranges, visit, RECORD_TIMEOUT_S):
+                missing[part] -= len(found[part])
+                starts[part] = ranges[part].start if missing[part] else found[part][0]
+            missing = {part: count for part, count in missing.items() if count and starts[part] > first[part]}
             window = max(2 * window, _MIN_WINDOW)
     return offsets | starts
 
@@ -119,26 +119,28 @@ def lags(
 
     A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read.
     """
-    result = {(one, offset): 0 for one, offset in positions if one in ends}
-    behind = [(one, offset) for one, offset in result if offset < ends[one]]
-    first = list_offsets(admin, {one for one, _ in behind}, "earliest")
+    result = {(partition, offset): 0 for partition, offset in positions if partition in ends}
+    lagging = [(partition, offset) for partition, offset in result if offset < ends[partition]]
+    first = list_offsets(admin, {partition for partition, _ in lagging}, "earliest")
     readable = permitted_topics(admin, {topic for topic, _ in first}, "READ")
-    stable = list_offsets(admin, [one for one in first if one[0] in readable], "latest", committed=True)
-    starts = {(one, offset): max(offset, first.get(one, 0)) for one, offset in behind}
+    stable = list_offsets(
+        admin, [partition for partition in first if partition[0] in readable], "latest", committed=True
+    )
+    starts = {(partition, offset): max(offset, first.get(partition, 0)) for partition, offset in lagging}
     pending: dict[Partition, set[int]] = defaultdict(set)
-    for (one, _), start in starts.items():
-        if start < min(stable.get(one, 0), ends[one]):
-            pending[one].add(start)
+    for (partition, _), start in starts.items():
+        if start < min(stable.get(partition, 0), ends[partition]):
+            pending[partition].add(start)
     counted: dict[tuple[Partition, int], int] = {}
     if pending:
-        stops = {one: min(stable[one], ends[one]) for one in pending}
+        stops = {partition: min(stable[partition], ends[partition]) for partition in pending}
         with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
             try:
                 _count_skipped(consumer, pending, stops, counted)
             except click.ClickException as error:
                 click.echo(f"warning: lags may include transaction markers: {error.message}", err=True)
-    for (one, offset), start in starts.items():
-        result[one, offset] = max(ends[one] - start - counted.get((one, start), 0), 0)
+    for (partition, offset), start in starts.items():
+        result[partition, offset] = max(ends[partition] - start - counted.get((partition, start), 0), 0)
     return result
 
 
@@ -166,15 +168,18 @@ def _count_skipped(
     for _ in range(_LAG_ROUNDS):
         found.clear()
         ranges = {
-            one: range(
-                min((at for at in starts if stops[one] - at <= limit), default=max(starts)), stops[one]
+            partition: range(
+                min((at for at in starts if stops[partition] - at <= limit), default=max(starts)),
+                stops[partition],
             )
-            for one, starts in pending.items()
+            for partition, starts in pending.items()
             if starts and bytes_left > 0
         }
         complete = set(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
-        for one, offsets in ranges.items():
-            end = offsets.stop if one in complete else found[one][-1] + 1
-            for start in [at for at in pending[one] if offsets.start <= at < end]:
-                pending[one].remove(start)
-                skipped[one, start] = end - start - (len(found[one]) - bisect_left(found[one], start))
+        for partition, offsets in ranges.items():
+            end = offsets.stop if partition in complete else found[partition][-1] + 1
+            for start in [at for at in pending[partition] if offsets.start <= at < end]:
+                pending[partition].remove(start)
+                skipped[partition, start] = (
+                    end - start - (len(found[partition]) - bisect_left(found[partition], start))
+                )

@@ -92,8 +92,8 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             coordinator = "" if group.coordinator is None else str(group.coordinator)
             more[name] = str(len(group.members)), coordinator, group.type
     rows = [
-        (one["group"], one["state"], one["lag"], ",".join(one["topics"]), *more.get(one["group"], ()))
-        for one in found
+        (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
+        for row in found
     ]
     print_table(columns, rows)
 
@@ -110,12 +110,14 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
-    for one in found:
-        click.echo(f"group {printable(one['group'])}: {one['state']}, {plural(one['members'], 'member')}")
+    for group in found:
+        click.echo(
+            f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}"
+        )
         # Kafka reports a host in Java's notation, as in `/10.0.0.1`.
         rows = [
             {**part, "host": part["host"] and part["host"].removeprefix("/")}.values()
-            for part in one["partitions"]
+            for part in group["partitions"]
         ]
         if rows:
             print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
@@ -133,15 +135,15 @@ def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
     group = queries.find_group(admin, name)
     partitions = [
         {
-            "topic": one.topic,
-            "partition": one.partition,
-            "committed": one.committed,
-            "end": one.end,
-            "lag": one.lag,
-            "client": one.member.client_id if one.member else None,
-            "host": one.member.host if one.member else None,
+            "topic": progress.topic,
+            "partition": progress.partition,
+            "committed": progress.committed,
+            "end": progress.end,
+            "lag": progress.lag,
+            "client": progress.member.client_id if progress.member else None,
+            "host": progress.member.host if progress.member else None,
         }
-        for one in queries.partition_lags(target, admin, group)
+        for progress in queries.partition_lags(target, admin, group)
     ]
     return {
         "group": name,
@@ -221,8 +223,12 @@ def _plan(
             "or preview with --dry-run"
         )
     before = queries.committed_offsets(admin, [group])[group]
-    places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
-    after = locate(target, admin, places, position)
+    partitions = (
+        [(topic, partition.id) for partition in find_topic(admin, topic).partitions]
+        if topic
+        else sorted(before)
+    )
+    after = locate(target, admin, partitions, position)
     if not after:
         raise click.ClickException(f"group {group} has read no topic that exists; name one with --topic")
     return before, after
@@ -233,9 +239,9 @@ def _commit_offsets(admin: AdminClient, group: str, after: dict[Partition, int])
 
     moved = [TopicPartition(*topic_partition, offset) for topic_partition, offset in after.items()]
     futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(group, moved)])
-    for one in result_of(futures[group]).topic_partitions:
-        if one.error:
-            raise click.ClickException(f"{one.topic}-{one.partition}: {explain(one.error)}")
+    for partition in result_of(futures[group]).topic_partitions:
+        if partition.error:
+            raise click.ClickException(f"{partition.topic}-{partition.partition}: {explain(partition.error)}")
 
 
 def _print_moves(before: dict[Partition, int], after: dict[Partition, int], column: str) -> None:

@@ -68,7 +68,7 @@ def status(output: str, target: Target) -> None:
     if target.server:
         _show_remote_status(target, output)
         return
-    data_dir = target.folder
+    data_dir = target.existing_data_dir
 
     async def show(store: SqliteStore) -> None:
         cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
@@ -104,7 +104,9 @@ def status(output: str, target: Target) -> None:
             ),
             "deleted": sorted({s.topic_name for s in slices if s.deleting}),
             "rebalances": [
-                summary.rebalance_line(one, slices) for one in rebalances if summary.is_active(one)
+                summary.rebalance_line(rebalance, slices)
+                for rebalance in rebalances
+                if summary.is_active(rebalance)
             ],
             "reassignments": summary.reassignments(slices),
             "problems": summary.problems([cluster, *topic_objects, *declared]),
@@ -121,20 +123,20 @@ def _show_remote_status(target: Target, output: str) -> None:
     topics = target.metadata().topics.values()
     parts = [part for topic in topics for part in topic.partitions.values()]
     found: dict[str, Any] = {
-        "brokers": [one.object for one in brokers],
+        "brokers": [broker.object for broker in brokers],
         "topics": sum(topic.topic not in INTERNAL_TOPICS for topic in topics),
         "partitions": sum(len(topic.partitions) for topic in topics if topic.topic not in INTERNAL_TOPICS),
         "underReplicated": sum(len(part.isrs) < len(part.replicas) for part in parts),
         "offline": sum(part.leader < 0 for part in parts),
     }
-    if print_object(output, found, [f"broker/{one.row[0]}" for one in brokers]):
+    if print_object(output, found, [f"broker/{broker.row[0]}" for broker in brokers]):
         return
     click.echo(
         f"{target.server}: {plural(len(brokers), 'broker')}, {plural(found['topics'], 'topic')}, "
         f"{plural(found['partitions'], 'partition')}, "
         f"{found['underReplicated']} under-replicated, {found['offline']} offline"
     )
-    click.echo(format_table(brokers[0].columns, [one.row for one in brokers]))
+    click.echo(format_table(brokers[0].columns, [broker.row for broker in brokers]))
 
 
 def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
@@ -200,10 +202,10 @@ def brokers() -> None:
 def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
     """List all brokers, or those with these ids."""
     found = _find_brokers(names, target)
-    shown = listed([one.object for one in found], one=len(names) == 1)
-    if not print_object(output, shown, (f"broker/{one.row[0]}" for one in found)):
+    shown = listed([broker.object for broker in found], one=len(names) == 1)
+    if not print_object(output, shown, (f"broker/{broker.row[0]}" for broker in found)):
         columns = found[0].columns[: None if output == WIDE else found[0].narrow] if found else ()
-        click.echo(format_table(columns, [one.row[: len(columns)] for one in found]))
+        click.echo(format_table(columns, [broker.row[: len(columns)] for broker in found]))
 
 
 @brokers.command("describe")
@@ -213,11 +215,11 @@ def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
 def describe_brokers(names: Sequence[str], output: str, target: Target) -> None:
     """Show the details of brokers."""
     found = _find_brokers(names, target)
-    shown = listed([one.object for one in found], one=len(names) == 1)
-    if print_object(output, shown, (f"broker/{one.row[0]}" for one in found)):
+    shown = listed([broker.object for broker in found], one=len(names) == 1)
+    if print_object(output, shown, (f"broker/{broker.row[0]}" for broker in found)):
         return
-    for one in found:
-        for column, value in zip(one.columns, one.row, strict=True):
+    for broker in found:
+        for column, value in zip(broker.columns, broker.row, strict=True):
             click.echo(f"{column.capitalize() + ':':14}{printable(value)}".rstrip())
 
 
@@ -232,23 +234,23 @@ class _Broker(NamedTuple):
 
 def _find_brokers(names: Sequence[str], target: Target) -> list[_Broker]:
     """Return the brokers with these ids, or all brokers. Raises ClickException for an unknown id."""
-    found = _remote_brokers(target) if target.server else _stored_brokers(target.folder)
+    found = _remote_brokers(target) if target.server else _stored_brokers(target.existing_data_dir)
     numbers = [re.sub(r"^.*-(?=\d+$)", "", name) for name in names]
-    known = {one.row[0]: one for one in found}
+    known = {broker.row[0]: broker for broker in found}
     for number in numbers:
         if number not in known:
             raise click.ClickException(f"there is no broker {number}; list them with: strandline brokers")
     return [known[number] for number in dict.fromkeys(numbers)] if numbers else found
 
 
-def _stored_brokers(folder: Path) -> list[_Broker]:
+def _stored_brokers(data_dir: Path) -> list[_Broker]:
     found: list[_Broker] = []
 
     async def read(store: SqliteStore) -> None:
         leads = summary.leads(await read_slices(store))
         cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
         marks = summary.broker_marks(Cluster.from_object(cluster), await _state(store, cluster))
-        layout = DataDir(folder)
+        layout = DataDir(data_dir)
         columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
         for obj in (await store.list(LEASE))[0]:
             for lease in summary.read_leases([obj]):
@@ -257,8 +259,8 @@ def _stored_brokers(folder: Path) -> list[_Broker]:
                 more = (lease.incarnation or "(stopped)", str(lease.generation), str(lease.renew_time))
                 found.append(_Broker(obj, columns, (*row, *more), len(row)))
 
-    with_store(folder, read)
-    return sorted(found, key=lambda one: int(one.row[0]))
+    with_store(data_dir, read)
+    return sorted(found, key=lambda broker: int(broker.row[0]))
 
 
 def _remote_brokers(target: Target) -> list[_Broker]:
@@ -270,16 +272,16 @@ def _remote_brokers(target: Target) -> list[_Broker]:
             leads[part.leader] = leads.get(part.leader, 0) + 1
     found = []
     for node in sorted(cluster.nodes, key=lambda node: int(node.id)):
-        one = {
+        fields = {
             "broker": node.id,
             "address": f"{node.host}:{node.port}",
             "rack": node.rack,
             "leads": leads.get(node.id, 0),
             "controller": cluster.controller is not None and cluster.controller.id == node.id,
         }
-        cells = {**one, "rack": node.rack or "", "controller": str(one["controller"]).lower()}
+        cells = {**fields, "rack": node.rack or "", "controller": str(fields["controller"]).lower()}
         row = tuple(map(str, cells.values()))
-        found.append(_Broker(one, tuple(map(str.upper, one)), row, len(row) - 1))
+        found.append(_Broker(fields, tuple(map(str.upper, fields)), row, len(row) - 1))
     return found
 
 

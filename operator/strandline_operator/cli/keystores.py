@@ -44,7 +44,7 @@ def read_truststore(data: bytes, password: str | None) -> str:
     trusted = _open(data, password, None, with_key=False).trusted
     if not trusted:
         raise ValueError("contains no certificate")
-    return "".join(_pem("CERTIFICATE", one) for one in trusted)
+    return "".join(_pem("CERTIFICATE", certificate) for certificate in trusted)
 
 
 def read_keystore(data: bytes, password: str | None, key_password: str | None) -> tuple[str, str] | None:
@@ -57,7 +57,7 @@ def read_keystore(data: bytes, password: str | None, key_password: str | None) -
     encoded = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return "".join(_pem("CERTIFICATE", one) for one in chain), encoded.decode()
+    return "".join(_pem("CERTIFICATE", certificate) for certificate in chain), encoded.decode()
 
 
 def as_trust_anchors(pem: str) -> str:
@@ -115,15 +115,21 @@ def _open_pkcs12(data: bytes, password: str | None) -> _Store:
     except ValueError:
         raise ValueError("is not a PEM, JKS or PKCS12 store, or its password is wrong") from None
     chain: list[x509.Certificate] = []
-    issuers = {one.subject: one for one in others}
+    issuers = {certificate.subject: certificate for certificate in others}
     link = own
     while link is not None:
         chain.append(link)
         link = issuers.pop(link.issuer, None)
     # Of a key's chain, Java trusts only the first certificate.
-    trusted = chain[:1] + [one for one in others if others.count(one) > chain.count(one)]
+    trusted = chain[:1] + [
+        certificate for certificate in others if others.count(certificate) > chain.count(certificate)
+    ]
     der = serialization.Encoding.DER
-    return _Store(key, [one.public_bytes(der) for one in chain], [one.public_bytes(der) for one in trusted])
+    return _Store(
+        key,
+        [certificate.public_bytes(der) for certificate in chain],
+        [certificate.public_bytes(der) for certificate in trusted],
+    )
 
 
 def _open_jks(data: bytes, password: str | None, key_password: str | None, *, with_key: bool) -> _Store:

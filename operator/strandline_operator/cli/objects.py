@@ -89,7 +89,7 @@ class _AllKinds(Kinds):
         if is_ambiguous and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
             params = self._default_params(ctx, args)
             words: Sequence[str] = params["words"] or []
-            if len(words) == 1 and self.meant(words[0]) not in (None, *self._table):
+            if len(words) == 1 and self.resolve_name(words[0]) not in (None, *self._table):
                 folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
                 if params["server"] or params["properties"] or asyncio.run(_may_have_topic(folder, words[0])):
                     args = [self._default, *args]

@@ -70,7 +70,7 @@ def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table. A missing value appears as `-`."""
     click.echo(
-        format_table(columns, [tuple("-" if one is None else str(one) for one in row) for row in rows])
+        format_table(columns, [tuple("-" if cell is None else str(cell) for cell in row) for row in rows])
     )
 
 
@@ -110,7 +110,7 @@ def print_json(value: Any) -> None:
 
 def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
     """Escape the characters that JSON allows but a terminal would interpret."""
-    return unsafe.sub(lambda one: f"\\u{ord(one[0]):04x}", text)
+    return unsafe.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def to_yaml(value: Any) -> str:

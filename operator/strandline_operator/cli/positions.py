@@ -119,8 +119,8 @@ def list_offsets(
         admin.list_offsets(requests, isolation_level=isolation, request_timeout=TIMEOUT_S) if requests else {}
     )
     return {
-        (one.topic, one.partition): result_of(future).offset
-        for one, future in found.items()
+        (partition.topic, partition.partition): result_of(future).offset
+        for partition, future in found.items()
         if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION)
     }
 
@@ -139,8 +139,8 @@ def resolve(admin: AdminClient, partitions: Iterable[Partition], position: Posit
         return ends
     if position.kind is Kind.TIME:
         at = list_offsets(admin, first, position.number)
-        return {one: offset if offset >= 0 else ends[one] for one, offset in at.items()}
+        return {partition: offset if offset >= 0 else ends[partition] for partition, offset in at.items()}
     return {
-        one: min(max(position.number + (end if position.number < 0 else 0), first[one]), end)
-        for one, end in ends.items()
+        partition: min(max(position.number + (end if position.number < 0 else 0), first[partition]), end)
+        for partition, end in ends.items()
     }

@@ -192,7 +192,7 @@ def _note_creation(admin: AdminClient, topic: str) -> None:
 def _check_permission(topic: str, description: Any) -> None:
     """Raise ClickException without Write. An idempotent producer would fail fatally and blame the cluster resource."""
     allowed = description.authorized_operations if description else None
-    if allowed and "WRITE" not in {one.name for one in allowed}:
+    if allowed and "WRITE" not in {operation.name for operation in allowed}:
         raise click.ClickException(f"topic {topic}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
 
 
@@ -363,18 +363,18 @@ def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Ca
         raise click.UsageError("--key-separator is empty; give the text between key and value, such as :")
 
     def split(line: bytes) -> Record:
-        found, there, value = line.partition(between)
-        if not there:
+        record_key, delimiter, value = line.partition(between)
+        if not delimiter:
             raise InputError(f"has no {separator!r} between key and value")
-        return Record(value, found, headers)
+        return Record(value, record_key, headers)
 
     return split
 
 
 def _header(text: str) -> tuple[str, str | bytes | None]:
     # kcat uses `=` and rpk uses `:`.
-    name, there, value = text.partition("=" if "=" in text else ":")
-    if not there or not name:
+    name, delimiter, value = text.partition("=" if "=" in text else ":")
+    if not delimiter or not name:
         raise click.UsageError(f"--header {text}: expected NAME=VALUE")
     return name, value.encode()
 
@@ -402,7 +402,7 @@ def parse_json(line: bytes, common: Headers) -> Record:
         raise InputError('has no "value"; to send whole objects, omit --json')
     headers = found.get("headers") or []
     if not isinstance(headers, list) or not all(
-        isinstance(one, dict) and isinstance(one.get("key"), str) for one in headers
+        isinstance(header, dict) and isinstance(header.get("key"), str) for header in headers
     ):
         raise InputError('has "headers" that are not a list of {"key": "...", "value": ...}')
     timestamp = found.get("timestamp") or 0
@@ -416,7 +416,7 @@ def parse_json(line: bytes, common: Headers) -> Record:
     return Record(
         _json_bytes(found, "value"),
         _json_bytes(found, "key"),
-        [*common, *((one["key"], _json_bytes(one, "value")) for one in headers)],
+        [*common, *((header["key"], _json_bytes(header, "value")) for header in headers)],
         timestamp,
     )
 

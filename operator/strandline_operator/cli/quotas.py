@@ -129,13 +129,13 @@ def list_(entity: Entity, output: str, target: Target) -> None:
     """List all quotas, or those of a user or client id. -o wide shows exact numbers."""
     with python_client.connect(target) as admin:
         found = list_quotas(admin, entity)
-    items = [{"entity": one.entity, "limits": one.limits} for one in found]
-    if print_object(output, {"items": items}, (f"quota/{_name(one.entity)}" for one in found)):
+    items = [{"entity": quota.entity, "limits": quota.limits} for quota in found]
+    if print_object(output, {"items": items}, (f"quota/{_name(quota.entity)}" for quota in found)):
         return
     rows = [
-        (_name(one.entity), key, _limit(key, value, exact=output == WIDE))
-        for one in found
-        for key, value in one.limits.items()
+        (_name(quota.entity), key, _limit(key, value, exact=output == WIDE))
+        for quota in found
+        for key, value in quota.limits.items()
     ]
     if rows:
         print_table(("ENTITY", "QUOTA", "LIMIT"), rows)
@@ -157,7 +157,9 @@ def alter(assignments: Sequence[str], entity: Entity, target: Target) -> None:
     controller_mutation_rate.
     """
     _require(entity)
-    limits = dict(parse_limit(one) for text in assignments for one in re.split(r",(?=\s*[A-Za-z])", text))
+    limits = dict(
+        parse_limit(assignment) for text in assignments for assignment in re.split(r",(?=\s*[A-Za-z])", text)
+    )
     with python_client.connect(target) as admin:
         alter_quota(admin, entity, limits)
     shown = ", ".join(f"{key} {_limit(key, value)}" for key, value in limits.items())
@@ -175,7 +177,9 @@ def delete(names: Sequence[str], entity: Entity, target: Target) -> None:
     keys = [parse_key(name) for text in names for name in text.split(",")]
     with python_client.connect(target) as admin:
         current = {
-            key: value for one in list_quotas(admin, entity, exact=True) for key, value in one.limits.items()
+            key: value
+            for quota in list_quotas(admin, entity, exact=True)
+            for key, value in quota.limits.items()
         }
         missing = [key for key in keys if key not in current]
         if missing or not current:

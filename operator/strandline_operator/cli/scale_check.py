@@ -29,7 +29,9 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
     if not remaining:
         return "no broker would remain to hold partitions"
     served = [sets for sets in world.sets if not sets.deleting]
-    declared = {one.topic_name: one.replicas for one in (*world.topics, *pending) if one.declares_replicas}
+    declared = {
+        topic.topic_name: topic.replicas for topic in (*world.topics, *pending) if topic.declares_replicas
+    }
     lowered = {
         sets.topic_id: factor
         for sets in served

@@ -50,7 +50,7 @@ from strandline_operator.validation.manifests import validate
 from strandline_operator.validation.quantity import size
 from strandline_operator.validation.schema import ManifestError
 
-LOOK_S = 0.3
+POLL_INTERVAL_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.
 PLAN_TIMEOUT_S = 15.0
 # The controller retries a rejected plan after ten seconds.
@@ -59,8 +59,6 @@ HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
 _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
-
-Say = Callable[[str], None]
 
 
 def broker_ids(text: str) -> frozenset[int]:
@@ -111,7 +109,7 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
         old, new = await session.change_cluster(lambda spec: spec.update(replicas=wanted), wait=wait)
-        session.say(_scaled(old, new))
+        session.report(_scaled(old, new))
         if source := (new.meta.annotations.get(ANNOTATION_SOURCE) if old.replicas != wanted else None):
             session.warn(
                 f"{source} in the --manifests directory declares the cluster too; its replicas take effect at the "
@@ -205,7 +203,7 @@ def _change_brokers(
         await session.check_brokers(ids)
         old, new = await session.change_cluster(lambda spec: change(spec, ids), wait=wait)
         text = summary.brokers_text(ids)
-        session.say(f"{text} {effect if len(ids) > 1 else _singular(effect)}")
+        session.report(f"{text} {effect if len(ids) > 1 else _singular(effect)}")
         await session.follow(old, new, wait=wait)
 
     with_store(data_dir, run)
@@ -255,7 +253,7 @@ def rebalance(
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Snapshot:
     """A snapshot of the objects that scaling involves."""
 
     cluster: Cluster
@@ -265,7 +263,7 @@ class Seen:
     slices: Sequence[PartitionSet]
 
     @property
-    def runs(self) -> frozenset[int]:
+    def running_brokers(self) -> frozenset[int]:
         """The brokers whose Leases report that they are running."""
         return frozenset(
             lease.broker_id
@@ -274,19 +272,21 @@ class Seen:
         )
 
     @property
-    def emptied(self) -> frozenset[int]:
+    def brokers_to_empty(self) -> frozenset[int]:
         """The brokers that the Cluster's spec drains or removes."""
         known = self.leases.keys() | (self.state.leaving.keys() if self.state is not None else set())
         return self.cluster.drained | {broker_id for broker_id in known if broker_id >= self.cluster.replicas}
 
     @property
-    def refused(self) -> Rebalance | None:
+    def rejected_rebalance(self) -> Rebalance | None:
         """The automatic Rebalance for these brokers, if the controller has rejected it."""
         return next(
             (
-                one
-                for one in self.rebalances
-                if _is_rejected(one) and summary.is_automatic(one) and one.leaving == self.emptied
+                rebalance
+                for rebalance in self.rebalances
+                if _is_rejected(rebalance)
+                and summary.is_automatic(rebalance)
+                and rebalance.leaving == self.brokers_to_empty
             ),
             None,
         )
@@ -294,35 +294,37 @@ class Seen:
     @property
     def undo_commands(self) -> str:
         """The commands that cancel the drain or removal."""
-        ways = []
-        if leaving := self.emptied - set(range(self.cluster.replicas)):
-            ways.append(f"strandline scale {max(leaving) + 1}")
+        commands = []
+        if leaving := self.brokers_to_empty - set(range(self.cluster.replicas)):
+            commands.append(f"strandline scale {max(leaving) + 1}")
         if self.cluster.drained:
-            ways.append(f"strandline uncordon {' '.join(map(str, sorted(self.cluster.drained)))}")
-        return "; ".join(ways)
+            commands.append(f"strandline uncordon {' '.join(map(str, sorted(self.cluster.drained)))}")
+        return "; ".join(commands)
 
     def unfinished(self) -> str:
         """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
         cluster = self.cluster
         wanted = frozenset(range(cluster.replicas))
-        active = [one for one in self.rebalances if summary.is_active(one)]
+        active = [rebalance for rebalance in self.rebalances if summary.is_active(rebalance)]
         if active:
             return summary.rebalance_line(active[0], self.slices)
-        if missing := wanted - self.runs:
+        if missing := wanted - self.running_brokers:
             why = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
             return f"waiting for {summary.brokers_text(missing)} to serve{f'; {why}' if why else ''}"
-        visible = summary.partitions(one for one in self.slices if not one.deleting)
-        if full := self.emptied & {b for _, _, one in visible for b in transitions.target_of(one)}:
+        visible = summary.partitions(slice_ for slice_ in self.slices if not slice_.deleting)
+        if full := self.brokers_to_empty & {
+            b for _, _, state in visible for b in transitions.target_of(state)
+        }:
             return f"planning how to empty {summary.brokers_text(full)}"
-        hidden = summary.partitions(one for one in self.slices if one.deleting)
-        if full := self.emptied & {b for _, _, one in hidden for b in one.replicas}:
+        hidden = summary.partitions(slice_ for slice_ in self.slices if slice_.deleting)
+        if full := self.brokers_to_empty & {b for _, _, state in hidden for b in state.replicas}:
             reported = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
             return (
                 reported
                 if "deleted topics" in reported
                 else f"moving deleted topics off {summary.brokers_text(full)}"
             )
-        if leaving := self.emptied - cluster.drained:
+        if leaving := self.brokers_to_empty - cluster.drained:
             return f"waiting for {summary.brokers_text(leaving)} to stop"
         spread_over = self.state.spread_over if self.state is not None else None
         new = (
@@ -351,7 +353,7 @@ class _Session:
         """Return the message for a stopped cluster."""
         return f"the cluster is not running; start it with: strandline dev --data-dir {self._layout.path}"
 
-    def say(self, text: str) -> None:
+    def report(self, text: str) -> None:
         """Print a progress line. With a machine-readable output format, it goes to standard error."""
         click.echo(text, err=self._output in MACHINE_FORMATS)
 
@@ -362,12 +364,12 @@ class _Session:
         """Print a warning."""
         click.echo(f"warning: {text}", err=True)
 
-    async def look(self) -> Seen:
+    async def read_snapshot(self) -> Snapshot:
         """Read a snapshot. Raises ClickException if the Cluster does not exist yet."""
         name = await self._store.cluster_name(CLUSTER_NAME)
         states = [ClusterState.from_object(obj) for obj in (await self._store.list(CLUSTER_STATE))[0]]
         leases = summary.read_leases((await self._store.list(LEASE))[0])
-        return Seen(
+        return Snapshot(
             cluster=Cluster.from_object(await self._cluster(name)),
             state=next((state for state in states if state.cluster == name), None),
             leases={lease.broker_id: lease for lease in leases},
@@ -383,17 +385,17 @@ class _Session:
 
     async def check_brokers(self, ids: frozenset[int]) -> None:
         """Raise ClickException for unknown broker ids."""
-        seen = await self.look()
+        snapshot = await self.read_snapshot()
         known = (
-            seen.leases.keys()
-            | seen.cluster.cordoned
-            | seen.cluster.drained
-            | set(range(seen.cluster.replicas))
+            snapshot.leases.keys()
+            | snapshot.cluster.cordoned
+            | snapshot.cluster.drained
+            | set(range(snapshot.cluster.replicas))
         )
         if unknown := sorted(ids - known):
             raise click.ClickException(
-                f"there is no broker {' or '.join(map(str, unknown))}; the cluster has {_count(seen.cluster.replicas)}, "
-                f"counted from 0: strandline status"
+                f"there is no broker {' or '.join(map(str, unknown))}; the cluster has "
+                f"{_count(snapshot.cluster.replicas)}, counted from 0: strandline status"
             )
 
     async def change_cluster(
@@ -439,34 +441,36 @@ class _Session:
                 raise click.ClickException(
                     f"{self.not_running()}: the change is stored and takes effect then"
                 )
-            self.say(f"{self.not_running()}: the change takes effect then")
+            self.report(f"{self.not_running()}: the change takes effect then")
             return
         started_s = time.monotonic()
-        seen = await self.look()
+        snapshot = await self.read_snapshot()
         # An existing rejection may be stale, so wait for the controller's retry before reporting it.
-        former = seen.refused
+        previous = snapshot.rejected_rebalance
         last_line = ""
-        while text := seen.unfinished():
+        while text := snapshot.unfinished():
             waited_s = time.monotonic() - started_s
-            refused = seen.refused
-            if refused is not None and (refused != former or waited_s > REJECTION_RETRY_S):
-                await self._report_rejection(old, new, seen, wait=wait)
+            rejected = snapshot.rejected_rebalance
+            if rejected is not None and (rejected != previous or waited_s > REJECTION_RETRY_S):
+                await self._report_rejection(old, new, snapshot, wait=wait)
                 return
-            planned = any(summary.is_active(one) and one.plan for one in seen.rebalances)
+            planned = any(
+                summary.is_active(rebalance) and rebalance.plan for rebalance in snapshot.rebalances
+            )
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
-                self.say(f"{text}; follow the progress with: strandline status")
+                self.report(f"{text}; follow the progress with: strandline status")
                 return
             if wait and text != last_line:
-                self.say(text)
+                self.report(text)
                 last_line = text
             await self._pause()
-            seen = await self.look()
-        self.say("done")
+            snapshot = await self.read_snapshot()
+        self.report("done")
 
-    async def _report_rejection(self, old: Cluster, new: Cluster, seen: Seen, *, wait: bool) -> None:
+    async def _report_rejection(self, old: Cluster, new: Cluster, snapshot: Snapshot, *, wait: bool) -> None:
         """Revert a change that the controller rejects. Raises ClickException unless an earlier change is the cause."""
-        assert seen.refused is not None
-        reason = seen.refused.status.get("message")
+        assert snapshot.rejected_rebalance is not None
+        reason = snapshot.rejected_rebalance.status.get("message")
         if empties_more(old, new):
             operations = [{"op": "replace", "path": "/spec", "value": old.spec}]
             with contextlib.suppress(Conflict, NotFound):
@@ -474,13 +478,13 @@ class _Session:
                     CLUSTER, new.name, uid=new.uid, tests=[("/spec", new.spec)], operations=operations
                 )
                 raise click.ClickException(f"{reason}; the change was reverted")
-        message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {seen.undo_commands}"
+        message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {snapshot.undo_commands}"
         if wait or old.spec == new.spec or empties_more(old, new):
             raise click.ClickException(message)
         self.warn(message)
 
     async def _pause(self) -> None:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         if not self.running:
             raise click.ClickException(
                 "`strandline dev` has stopped; the change resumes when it is started again"
@@ -490,42 +494,44 @@ class _Session:
 
     async def plan(self, mode: RebalanceMode, leaving: frozenset[int]) -> None:
         """Create a Rebalance and print its plan. In Run mode, also print its progress."""
-        cluster = (await self.look()).cluster.name
+        cluster = (await self.read_snapshot()).cluster.name
         name = f"{cluster}-{'run' if mode is RebalanceMode.RUN else 'dry-run'}"
         spec: dict[str, Any] = {"clusterRef": {"name": cluster}, "mode": mode.value}
         if leaving:
             spec["leavingBrokers"] = sorted(leaving)
         uid = await self._create_rebalance(new_object(REBALANCE, name, spec))
-        one, seen = await self._wait_until(name, uid, lambda one: one.plan is not None or _is_rejected(one))
-        if _is_rejected(one):
+        rebalance, snapshot = await self._wait_until(
+            name, uid, lambda rebalance: rebalance.plan is not None or _is_rejected(rebalance)
+        )
+        if _is_rejected(rebalance):
             # The controller retries a rejected Rebalance, so it could start after this command has failed.
             with contextlib.suppress(Conflict, NotFound):
                 await self._store.delete_if(REBALANCE, name, uid=uid)
-            raise click.ClickException(one.status.get("message", ""))
-        assert one.plan is not None
-        copied = await asyncio.to_thread(bytes_to_copy, seen.leases.values()) if one.plan else {}
+            raise click.ClickException(rebalance.status.get("message", ""))
+        assert rebalance.plan is not None
+        copied = await asyncio.to_thread(bytes_to_copy, snapshot.leases.values()) if rebalance.plan else {}
         if mode is RebalanceMode.DRY_RUN and self._print(await self._store.get(REBALANCE, name)):
             return
-        if one.plan:
-            self.say(format_table(MOVE_COLUMNS, [move_row(move, copied) for move in one.plan]))
-        self.say(summary.plan_line(one))
+        if rebalance.plan:
+            self.report(format_table(MOVE_COLUMNS, [move_row(move, copied) for move in rebalance.plan]))
+        self.report(summary.plan_line(rebalance))
         if mode is RebalanceMode.DRY_RUN:
-            if one.plan and not leaving:
-                self.say("execute it with: strandline rebalance --run")
+            if rebalance.plan and not leaving:
+                self.report("execute it with: strandline rebalance --run")
             return
         last_line = ""
 
-        def show(one: Rebalance, seen: Seen) -> None:
+        def show(rebalance: Rebalance, snapshot: Snapshot) -> None:
             nonlocal last_line
-            line = summary.rebalance_line(one, seen.slices)
-            if line != last_line and not one.ended:
-                self.say(line)
+            line = summary.rebalance_line(rebalance, snapshot.slices)
+            if line != last_line and not rebalance.ended:
+                self.report(line)
             last_line = line
 
-        one, _ = await self._wait_until(name, uid, lambda one: one.ended, show)
-        self.say(f"{one.status.get('phase', '')}: {one.status.get('message', '')}")
+        rebalance, _ = await self._wait_until(name, uid, lambda rebalance: rebalance.ended, show)
+        self.report(f"{rebalance.status.get('phase', '')}: {rebalance.status.get('message', '')}")
         self._print(await self._store.get(REBALANCE, name))
-        if one.status.get("phase") != "Done":
+        if rebalance.status.get("phase") != "Done":
             raise click.ClickException(
                 "the plan was not completed; start again with: strandline rebalance --run"
             )
@@ -537,15 +543,15 @@ class _Session:
         async def attempt() -> str:
             with contextlib.suppress(NotFound):
                 old = await self._store.get(REBALANCE, name)
-                former = Rebalance.from_object(old)
-                if former.mode is not RebalanceMode.DRY_RUN and not former.ended:
+                previous = Rebalance.from_object(old)
+                if previous.mode is not RebalanceMode.DRY_RUN and not previous.ended:
                     raise click.ClickException(
                         "partitions are being moved already: strandline status shows the progress, strandline rebalance "
                         "--cancel stops it"
                     )
-                await self._store.delete_if(REBALANCE, name, uid=former.uid)
-            made = await self._store.create(REBALANCE, obj)
-            uid: str = made["metadata"]["uid"]
+                await self._store.delete_if(REBALANCE, name, uid=previous.uid)
+            created = await self._store.create(REBALANCE, obj)
+            uid: str = created["metadata"]["uid"]
             return uid
 
         return await retry_on_conflict(attempt, changed=(AlreadyExists, Conflict, NotFound))
@@ -555,46 +561,60 @@ class _Session:
         name: str,
         uid: str,
         reached: Callable[[Rebalance], bool],
-        show: Callable[[Rebalance, Seen], None] = lambda one, seen: None,
-    ) -> tuple[Rebalance, Seen]:
+        show: Callable[[Rebalance, Snapshot], None] = lambda rebalance, snapshot: None,
+    ) -> tuple[Rebalance, Snapshot]:
         """Poll until `reached` is true for the Rebalance, and return it with the last snapshot."""
         while True:
-            seen = await self.look()
-            one = next((one for one in seen.rebalances if one.name == name and one.uid == uid), None)
-            if one is None:
+            snapshot = await self.read_snapshot()
+            rebalance = next(
+                (
+                    rebalance
+                    for rebalance in snapshot.rebalances
+                    if rebalance.name == name and rebalance.uid == uid
+                ),
+                None,
+            )
+            if rebalance is None:
                 raise click.ClickException(
                     f"Rebalance {name} was deleted; moves that have started will continue"
                 )
-            show(one, seen)
-            if reached(one):
-                return one, seen
+            show(rebalance, snapshot)
+            if reached(rebalance):
+                return rebalance, snapshot
             await self._pause()
 
     async def cancel(self) -> None:
         """Cancel the active Rebalance, unless the controller created it to drain brokers."""
-        seen = await self.look()
-        active = [one for one in seen.rebalances if summary.is_active(one)]
-        chosen = next((one for one in active if not (summary.is_automatic(one) and one.leaving)), None)
+        snapshot = await self.read_snapshot()
+        active = [rebalance for rebalance in snapshot.rebalances if summary.is_active(rebalance)]
+        chosen = next(
+            (
+                rebalance
+                for rebalance in active
+                if not (summary.is_automatic(rebalance) and rebalance.leaving)
+            ),
+            None,
+        )
         if chosen is None:
-            raise click.ClickException(_explain_no_cancel(seen, active))
+            raise click.ClickException(_explain_no_cancel(snapshot, active))
         operations = [{"op": "add", "path": "/spec/mode", "value": RebalanceMode.CANCEL.value}]
         await self._store.patch_if(REBALANCE, chosen.name, uid=chosen.uid, tests=[], operations=operations)
-        one, _ = await self._wait_until(chosen.name, chosen.uid, lambda one: one.ended)
-        self.say(one.status.get("message", ""))
+        rebalance, _ = await self._wait_until(chosen.name, chosen.uid, lambda rebalance: rebalance.ended)
+        self.report(rebalance.status.get("message", ""))
         self._print(await self._store.get(REBALANCE, chosen.name))
 
 
-def _is_rejected(one: Rebalance) -> bool:
-    return one.status.get("phase") == "Refused"
+def _is_rejected(rebalance: Rebalance) -> bool:
+    return rebalance.status.get("phase") == "Refused"
 
 
-def _explain_no_cancel(seen: Seen, active: Sequence[Rebalance]) -> str:
+def _explain_no_cancel(snapshot: Snapshot, active: Sequence[Rebalance]) -> str:
     """Explain why nothing can be cancelled, and what to do instead."""
     if not active:
         return "no partitions are being moved that could be cancelled: strandline status"
     emptied = active[0].leaving
     what = f"{summary.brokers_text(emptied)} {'is' if len(emptied) == 1 else 'are'} being emptied"
-    return f"{what}; to cancel that: {seen.undo_commands}"
+    return f"{what}; to cancel that: {snapshot.undo_commands}"
 
 
 def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:
@@ -621,8 +641,8 @@ def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[tuple[str, int], int]:
         with contextlib.suppress(OSError, ValueError, KeyError):
             with opener.open(
                 f"http://{host}:{endpoint.port}/v1/partitions", timeout=HTTP_TIMEOUT_S
-            ) as answer:
-                rows = json.load(answer)["partitions"]
+            ) as response:
+                rows = json.load(response)["partitions"]
             for row in rows:
                 if row["role"] == "leader":
                     unprotected = row.get("tier", {}).get("unprotectedBytes", -1)

@@ -18,7 +18,7 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
     """Return the stalled Topics that have one of these names and no partitions, by that name."""
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
-        created = {one.topic_name for one in await read_slices(store) if not one.deleting}
+        created = {slice_.topic_name for slice_ in await read_slices(store) if not slice_.deleting}
     found: dict[str, Object] = {}
     for obj in objects:
         topic = Topic.from_object(obj)

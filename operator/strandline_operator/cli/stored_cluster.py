@@ -39,9 +39,9 @@ async def read_world(store: ClusterStore, cluster: str) -> World:
     return World(
         cluster,
         now_ms=0,
-        cluster=next((one for one in await read(CLUSTER, Cluster.from_object) if one.name == cluster), None),
+        cluster=next((obj for obj in await read(CLUSTER, Cluster.from_object) if obj.name == cluster), None),
         state=next(
-            (one for one in await read(CLUSTER_STATE, ClusterState.from_object) if one.cluster == cluster),
+            (obj for obj in await read(CLUSTER_STATE, ClusterState.from_object) if obj.cluster == cluster),
             None,
         ),
         topics=tuple(topic for topic in await read(TOPIC, Topic.from_object) if topic.cluster == cluster),

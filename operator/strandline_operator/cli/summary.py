@@ -102,7 +102,7 @@ def _cell(obj: Object, column: Mapping[str, Any], now_ms: int) -> str:
     for key, field, wanted in _STEP.findall(column["jsonPath"]):
         value = (value or {}).get(key)
         if field:
-            value = next((one for one in value or () if one.get(field) == wanted), None)
+            value = next((item for item in value or () if item.get(field) == wanted), None)
         if value is None:
             return ""
     return age(value, now_ms) if column["type"] == "date" else str(value)
@@ -129,8 +129,10 @@ def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) 
         offline = sum(state.leader == NO_LEADER for state in states)
         status = {
             "partitions": len(states),
-            "replicas": max((len(transitions.target_of(one)) for one in states), default=0),
-            "underReplicated": sum(len(one.isr) < len(one.replicas) - len(one.adding) for one in states),
+            "replicas": max((len(transitions.target_of(partition)) for partition in states), default=0),
+            "underReplicated": sum(
+                len(partition.isr) < len(partition.replicas) - len(partition.adding) for partition in states
+            ),
             "offline": offline,
             "conditions": [{"type": "Ready", "status": str(not offline), "message": message}],
         }
@@ -218,57 +220,59 @@ def reassignments(slices: Iterable[PartitionSet]) -> list[str]:
     ]
 
 
-def is_automatic(one: Rebalance) -> bool:
+def is_automatic(rebalance: Rebalance) -> bool:
     """Return whether the operator created a Rebalance."""
-    return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
+    return rebalance.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
 
 
-def is_active(one: Rebalance) -> bool:
+def is_active(rebalance: Rebalance) -> bool:
     """Return whether a Rebalance is moving partitions or is about to."""
-    over = one.ended or one.status.get("phase") == "Refused" or one.plan == ()
-    return one.mode is not RebalanceMode.DRY_RUN and not over
+    over = rebalance.ended or rebalance.status.get("phase") == "Refused" or rebalance.plan == ()
+    return rebalance.mode is not RebalanceMode.DRY_RUN and not over
 
 
-def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
+def rebalance_line(rebalance: Rebalance, slices: Iterable[PartitionSet]) -> str:
     """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
-    what = f"emptying {brokers_text(one.leaving)}" if one.leaving else "spreading partitions over all brokers"
-    if one.plan is None:
+    what = (
+        f"emptying {brokers_text(rebalance.leaving)}"
+        if rebalance.leaving
+        else "spreading partitions over all brokers"
+    )
+    if rebalance.plan is None:
         return f"{what}: a plan is being computed"
     found = {
         (slice_.topic_name, number): state
         for slice_, number, state in partitions(slices)
         if not slice_.deleting
     }
-    states = [(move, found.get((move.topic, move.partition))) for move in one.plan]
+    states = [(move, found.get((move.topic, move.partition))) for move in rebalance.plan]
     unfinished = [
         index
         for index, (move, state) in enumerate(states)
         if state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
     ]
-    moved = max(len(one.plan) - len(unfinished), one.status.get("moved", 0))
-    return f"{what}: {moved} of {plural(len(one.plan), 'partition')} moved, {remaining_work(one, unfinished)}"
+    moved = max(len(rebalance.plan) - len(unfinished), rebalance.status.get("moved", 0))
+    return f"{what}: {moved} of {plural(len(rebalance.plan), 'partition')} moved, {remaining_work(rebalance, unfinished)}"
 
 
-def plan_line(one: Rebalance) -> str:
+def plan_line(rebalance: Rebalance) -> str:
     """Summarize the plan of a Rebalance."""
-    if not one.plan:
-        return str(one.status.get("message", ""))
-    status = one.status
-    moves = "1 partition moves" if len(one.plan) == 1 else f"{len(one.plan)} partitions move"
+    if not rebalance.plan:
+        return str(rebalance.status.get("message", ""))
+    status = rebalance.status
+    moves = "1 partition moves" if len(rebalance.plan) == 1 else f"{len(rebalance.plan)} partitions move"
     line = (
-        f"{moves}, {_to_copy(one)}; the fullest broker is {status.get('spreadBefore')} % off the "
+        f"{moves}, {_to_copy(rebalance)}; the fullest broker is {status.get('spreadBefore')} % off the "
         f"average, and {status.get('spreadAfter')} % afterwards"
     )
     later = status.get("later")
     return f"{line}; {plural(later, 'more partition')} will move after that" if later else line
 
 
-def _to_copy(one: Rebalance) -> str:
-    in_bucket = one.status.get("inBucket", "0 B")
-    there = f" ({in_bucket} more are in the bucket)" if in_bucket != "0 B" else ""
-    return (
-        f"{one.status.get('toCopy', '?')} to copy{there}, about {one.status.get('estimatedSeconds', '?')} s"
-    )
+def _to_copy(rebalance: Rebalance) -> str:
+    in_bucket = rebalance.status.get("inBucket", "0 B")
+    note = f" ({in_bucket} more are in the bucket)" if in_bucket != "0 B" else ""
+    return f"{rebalance.status.get('toCopy', '?')} to copy{note}, about {rebalance.status.get('estimatedSeconds', '?')} s"
 
 
 def brokers_text(broker_ids: Iterable[int]) -> str:
@@ -286,8 +290,12 @@ def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[s
 
 def _declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
     """Return the namespace of each visible topic whose Topic object is a tenant's."""
-    heads = (one for one in slices if one.slice_index == 0 and not one.deleting)
-    return {one.topic_name: one.owner.namespace for one in heads if one.owner is not None and one.owner.topic}
+    heads = (slice_ for slice_ in slices if slice_.slice_index == 0 and not slice_.deleting)
+    return {
+        slice_.topic_name: slice_.owner.namespace
+        for slice_ in heads
+        if slice_.owner is not None and slice_.owner.topic
+    }
 
 
 def partitions(slices: Iterable[PartitionSet]) -> Iterator[tuple[PartitionSet, int, PartitionState]]:
@@ -334,13 +342,13 @@ def problems(objects: Iterable[Object]) -> list[str]:
         conditions = (obj.get("status") or {}).get("conditions") or ()
         name = f"{obj['kind']} {topic_name(obj) if obj['kind'] == TOPIC else obj['metadata']['name']}"
         found = [c for c in conditions if c["type"] == "Ready" and c["status"] == "False"]
-        said = {c["reason"] for c in found}
+        reported = {c["reason"] for c in found}
         found += [
             c
             for c in conditions
             if c["status"] == ("False" if c["type"] in POSITIVE else "True")
             and c["type"] not in _SUMMARIES
-            and c["reason"] not in said
+            and c["reason"] not in reported
         ]
         # The reasons of `Restored` describe the source cluster, so they would mislead after this Cluster's name.
         lines += [
@@ -369,7 +377,7 @@ def bucket_line(status: Mapping[str, Any]) -> str:
 def bucket_problems(status: Mapping[str, Any]) -> list[str]:
     """Return the messages of a Cluster's failing bucket conditions."""
     found = [condition(status, kind) for kind in POSITIVE]
-    return [f"{one['reason']}: {one['message']}" for one in found if one.get("status") == "False"]
+    return [f"{entry['reason']}: {entry['message']}" for entry in found if entry.get("status") == "False"]
 
 
 def age(created: str | None, now_ms: int) -> str:

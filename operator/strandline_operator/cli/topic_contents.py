@@ -50,33 +50,36 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
     topics.wait_for_partitions(admin, online)
     found = {name: topics.describe_partitions(admin, name) for name in described}
     leaders = {
-        (name, one.partition): one.leader for name in found for one in found[name] if one.leader is not None
+        (name, partition.partition): partition.leader
+        for name in found
+        for partition in found[name]
+        if partition.leader is not None
     }
     stable = list_offsets(admin, leaders, "latest", committed=True)
     try:
-        with python_client.connect(target) as second:
-            tiers = topics.tier_offsets(second, leaders)
+        with python_client.connect(target) as python_admin:
+            tiers = topics.tier_offsets(python_admin, leaders)
     except click.ClickException as error:
         warn(f"tiers are omitted: {error.message}")
         tiers = {}
     for name, partitions in found.items():
         counts = topics.count_records(target, admin, name, partitions)
         rows = {row["partition"]: row for row in described[name]["partitions"]}
-        for one in partitions:
-            volume_start, bucket_end = tiers.get((name, one.partition), (None, None))
-            rows.get(one.partition, {}).update(
-                first=one.start,
-                end=one.end,
-                stable=stable.get((name, one.partition)),
-                records=counts.get(one.partition),
+        for partition in partitions:
+            volume_start, bucket_end = tiers.get((name, partition.partition), (None, None))
+            rows.get(partition.partition, {}).update(
+                first=partition.start,
+                end=partition.end,
+                stable=stable.get((name, partition.partition)),
+                records=counts.get(partition.partition),
                 volumeStart=volume_start,
                 bucketEnd=bucket_end,
             )
         if settings := topics.describe_settings(admin, name):
             described[name]["retention"] = {
-                one.name: one.value
-                for one in settings
-                if one.name in _RETENTION_SETTINGS and one.value is not None
+                setting.name: setting.value
+                for setting in settings
+                if setting.name in _RETENTION_SETTINGS and setting.value is not None
             }
     for name, consumers in _consumers(target, admin, list(described)).items():
         described[name]["consumers"] = consumers
@@ -94,7 +97,9 @@ def _consumers(target: Target, admin: AdminClient, names: Sequence[str]) -> dict
     found: dict[str, list[Json]] = {name: [] for name in names}
     for group in sorted(known):
         for name in names:
-            members = sum(any(topic == name for topic, _ in one.partitions) for one in known[group].members)
+            members = sum(
+                any(topic == name for topic, _ in member.partitions) for member in known[group].members
+            )
             if name in lags[group]:
                 found[name].append(
                     {
@@ -136,7 +141,7 @@ def _limits(settings: Mapping[str, str], prefix: str) -> str:
     age_ms, size_bytes = (int(settings.get(f"{prefix}.{unit}", -1)) for unit in ("ms", "bytes"))
     limits = []
     if age_ms >= 0:
-        unit, unit_ms = next(one for one in _TIME_UNITS if age_ms % one[1] == 0)
+        unit, unit_ms = next(entry for entry in _TIME_UNITS if age_ms % entry[1] == 0)
         limits.append(plural(age_ms // unit_ms, unit))
     if size_bytes >= 0:
         limits.append(f"up to {size(size_bytes)} per partition")
@@ -145,21 +150,23 @@ def _limits(settings: Mapping[str, str], prefix: str) -> str:
 
 def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """Print a topic's headline, its table of partitions, its open transactions, its retention and its consumers."""
-    counts = [one.get("records") for one in topic["partitions"]]
+    counts = [partition.get("records") for partition in topic["partitions"]]
     records = "" if None in counts else f", {plural(sum(counts), 'record')}"
     click.echo(f"topic {printable(name)}: {plural(len(counts), 'partition')}{records}")
     print_table(columns, rows)
-    for one in topic["partitions"]:
-        if one.get("stable") is not None and one["stable"] < (one["end"] or 0):
+    for partition in topic["partitions"]:
+        if partition.get("stable") is not None and partition["stable"] < (partition["end"] or 0):
             click.echo(
-                f"partition {one['partition']} has an open transaction from offset {one['stable']}; "
+                f"partition {partition['partition']} has an open transaction from offset {partition['stable']}; "
                 f"see: strandline transactions --topic {printable(name)}"
             )
     if "retention" in topic:
         click.echo(f"retention: {describe_retention(topic['retention'])}")
     if topic.get("consumers"):
         click.echo()
-        print_table(("GROUP", "STATE", "MEMBERS", "LAG"), [one.values() for one in topic["consumers"]])
+        print_table(
+            ("GROUP", "STATE", "MEMBERS", "LAG"), [consumer.values() for consumer in topic["consumers"]]
+        )
     elif "consumers" in topic:
         click.echo("\nno consumer groups")
     click.echo()

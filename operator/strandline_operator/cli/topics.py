@@ -87,11 +87,11 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
         retained = [obj["metadata"]["name"] for obj in stand_ins]
         if names:
             objects, retained = _chosen(names, objects, retained)
-            slices = [one for one in slices if one.topic_name in retained]
+            slices = [slice_ for slice_ in slices if slice_.topic_name in retained]
         found = {"apiVersion": "v1", "kind": "List", "items": objects, "withoutTopicObject": retained}
-        one = objects[0] if len(names) == 1 and objects else found
+        single = objects[0] if len(names) == 1 and objects else found
         every = sorted([*map(summary.topic_name, objects), *retained])
-        if not print_object(output, one, (f"topic/{name}" for name in every)):
+        if not print_object(output, single, (f"topic/{name}" for name in every)):
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.topic_table(objects, slices, now_ms, wide=output == WIDE)
             if not rows and await _is_restoring(store):
@@ -99,9 +99,9 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
                     "no topics until the restore from the bucket ends; see: strandline status", err=True
                 )
                 return
-            _print_table(columns, inspect.with_current_readiness(target.folder, columns, rows))
+            _print_table(columns, inspect.with_current_readiness(target.existing_data_dir, columns, rows))
 
-    inspect.with_store(target.folder, show)
+    inspect.with_store(target.existing_data_dir, show)
 
 
 async def _is_restoring(store: SqliteStore) -> bool:
@@ -156,14 +156,14 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
         parts = found[name].partitions.values()
         status = {
             "partitions": len(parts),
-            "replicas": max((len(one.replicas) for one in parts), default=0),
-            "underReplicated": sum(len(one.isrs) < len(one.replicas) for one in parts),
-            "offline": sum(one.leader < 0 for one in parts),
+            "replicas": max((len(partition.replicas) for partition in parts), default=0),
+            "underReplicated": sum(len(partition.isrs) < len(partition.replicas) for partition in parts),
+            "offline": sum(partition.leader < 0 for partition in parts),
         }
         items.append({"kind": TOPIC, "metadata": {"name": name}, "status": status})
     # Use the same structure as for a local cluster, so that scripts work with both.
     shown = listed(items, one=len(names) == 1)
-    if not print_object(output, shown, (f"topic/{one['metadata']['name']}" for one in items)):
+    if not print_object(output, shown, (f"topic/{item['metadata']['name']}" for item in items)):
         rows = [
             (item["metadata"]["name"], str(not item["status"]["offline"]), *map(str, item["status"].values()))
             for item in items
@@ -194,7 +194,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
         known = {summary.topic_name(obj) for obj in objects} | {slice_.topic_name for slice_ in slices}
         found.extend(_find_stored(name, objects, slices, known) for name in names or sorted(known))
 
-    inspect.with_store(target.folder, read)
+    inspect.with_store(target.existing_data_dir, read)
     contents = {
         slices[0].topic_name: {"partitions": summary.partition_objects(slices)}
         for _, slices in found
@@ -236,21 +236,21 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     wanted = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
     found = [_described(admin, name) for name in wanted]
     if found and output != NAME:
-        topic_contents.add_contents(target, admin, {one["name"]: one for one in found})
+        topic_contents.add_contents(target, admin, {topic["name"]: topic for topic in found})
     shown = found[0] if len(names) == 1 else {"items": found}
-    if print_object(output, shown, (f"topic/{one['name']}" for one in found)):
+    if print_object(output, shown, (f"topic/{topic['name']}" for topic in found)):
         return
-    for one in found:
+    for topic in found:
         rows = [
             (
                 *(_cell(part[key]) for key in ("partition", "leader", "replicas", "isr")),
                 *topic_contents.cells(part),
             )
-            for part in one["partitions"]
+            for part in topic["partitions"]
         ]
         columns = ("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", *topic_contents.COLUMNS)
-        topic_contents.print_contents(one["name"], one, columns, rows)
-        for key, value in one["config"].items():
+        topic_contents.print_contents(topic["name"], topic, columns, rows)
+        for key, value in topic["config"].items():
             click.echo(printable(f"{key}={value}"))
 
 
@@ -260,17 +260,17 @@ def _described(admin: AdminClient, name: str) -> dict[str, Any]:
         _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
     return {
         "name": name,
-        "config": {one.name: one.value for one in settings or () if not one.is_default},
+        "config": {setting.name: setting.value for setting in settings or () if not setting.is_default},
         "partitions": [
             {
-                "partition": one.partition,
-                "leader": one.leader,
-                "replicas": one.replicas,
-                "isr": one.isr,
-                "first": one.start,
-                "end": one.end,
+                "partition": partition.partition,
+                "leader": partition.leader,
+                "replicas": partition.replicas,
+                "isr": partition.isr,
+                "first": partition.start,
+                "end": partition.end,
             }
-            for one in partitions
+            for partition in partitions
         ],
     }
 
@@ -310,7 +310,9 @@ def _in_base_unit(key: str, text: str) -> str:
     from strandline_broker.cluster.topic_config import Unit, parse_whole_number
 
     unit = Unit.of(key)
-    short = re.sub(r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda one: one[1][0], text)
+    short = re.sub(
+        r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
+    )
     try:
         return text if unit is Unit.NOTHING else str(parse_whole_number(short, unit))
     except ValueError:
@@ -442,7 +444,11 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
     after = {key: value for key, value in {**before, **wanted}.items() if value is not None}
     for key in entries.keys() - after.keys():
         own = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
-        inherited = [one.value for one in entries[key].synonyms.values() if one.source != own and one.value]
+        inherited = [
+            synonym.value
+            for synonym in entries[key].synonyms.values()
+            if synonym.source != own and synonym.value
+        ]
         if inherited:
             after[key] = inherited[0]
     return list(config_losses(usable(before, tiering=True), usable(after, tiering=True)))
@@ -468,13 +474,13 @@ def delete(names: Sequence[str], target: Target) -> None:
     from strandline_operator.cli import stalled_topics
     from strandline_operator.cli.undelete import deletion_warnings
 
-    stalled = asyncio.run(stalled_topics.find(target.folder, names))
+    stalled = asyncio.run(stalled_topics.find(target.existing_data_dir, names))
     if existing := [name for name in names if name not in stalled]:
         admin = _admin_for_existing(target, existing)
-        _warn(asyncio.run(deletion_warnings(target.folder, existing)))
+        _warn(asyncio.run(deletion_warnings(target.existing_data_dir, existing)))
         _report_results("deleted", admin.delete_topics(existing, request_timeout=30))
     for name, obj in stalled.items():
-        asyncio.run(stalled_topics.delete(target.folder, obj))
+        asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
         click.echo(f"topic/{name} deleted")
 
 
@@ -519,7 +525,7 @@ def undelete(
             "or --cluster-name NAME --namespace NAME for Kubernetes"
         )
     else:
-        asyncio.run(undelete_in_directory(target.folder, names, topic_id))
+        asyncio.run(undelete_in_directory(target.existing_data_dir, names, topic_id))
 
 
 def _warn(warnings: Iterable[str]) -> None:

@@ -76,11 +76,16 @@ def list_(topic: str | None, hanging: bool, output: str, target: Target) -> None
     )
     rows = [
         (
-            *(one.transactional_id, one.state, _open_for(one)),
-            ",".join(dict.fromkeys(name for name, _ in one.partitions)) or None,
-            *(one.producer_id, one.producer_epoch, one.coordinator, f"{one.timeout_ms / 1000:g}s"),
+            *(transaction.transactional_id, transaction.state, _open_for(transaction)),
+            ",".join(dict.fromkeys(name for name, _ in transaction.partitions)) or None,
+            *(
+                transaction.producer_id,
+                transaction.producer_epoch,
+                transaction.coordinator,
+                f"{transaction.timeout_ms / 1000:g}s",
+            ),
         )
-        for one in found
+        for transaction in found
     ]
     width = None if output == WIDE else 4
     print_table(columns[:width], [row[:width] for row in rows])
@@ -92,33 +97,37 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
         find_topic(admin, topic)
     online = [
         (name, number)
-        for name, one in admin.list_topics(timeout=TIMEOUT_S).topics.items()
-        for number, partition in one.partitions.items()
+        for name, metadata in admin.list_topics(timeout=TIMEOUT_S).topics.items()
+        for number, partition in metadata.partitions.items()
         if topic in (None, name) and partition.leader >= 0
     ]
     # Only a partition whose last stable offset lags has an open transaction.
     stable = list_offsets(admin, online, "latest", committed=True)
-    blocked = [one for one, end in list_offsets(admin, stable, "latest").items() if stable[one] < end]
-    with python_client.connect(target) as second:
+    blocked = [
+        position for position, end in list_offsets(admin, stable, "latest").items() if stable[position] < end
+    ]
+    with python_client.connect(target) as python_admin:
         found = [
-            one for one in queries.open_writes(second, blocked) if not (hanging and one.transactional_id)
+            write
+            for write in queries.open_writes(python_admin, blocked)
+            if not (hanging and write.transactional_id)
         ]
     items = [
         {
-            "topic": one.partition[0],
-            "partition": one.partition[1],
-            "startOffset": one.start_offset,
-            "producerId": one.producer_id,
-            "transactionalId": one.transactional_id,
+            "topic": write.partition[0],
+            "partition": write.partition[1],
+            "startOffset": write.start_offset,
+            "producerId": write.producer_id,
+            "transactionalId": write.transactional_id,
         }
-        for one in found
+        for write in found
     ]
-    names = (f"transaction/{one.transactional_id}" for one in found if one.transactional_id)
+    names = (f"transaction/{write.transactional_id}" for write in found if write.transactional_id)
     if print_object(output, {"items": items}, dict.fromkeys(names)):
         return
     if items:
         columns = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRANSACTIONAL-ID")
-        print_table(columns, [one.values() for one in items])
+        print_table(columns, [item.values() for item in items])
     else:
         click.echo(f"no {'hanging' if hanging else 'open'} transactions", err=True)
 
@@ -134,14 +143,19 @@ def describe(ids: Sequence[str], output: str, target: Target) -> None:
     items = list(map(_object, found))
     if print_object(output, items[0] if len(ids) == 1 else {"items": items}, map(_name, found)):
         return
-    for one in found:
-        since = "" if one.start_ms is None else f" since {format_time(one.start_ms)} ({_open_for(one)})"
-        click.echo(
-            f"transaction {printable(one.transactional_id)}: {one.state}{since}, producer {one.producer_id}, epoch "
-            f"{one.producer_epoch}, coordinator {one.coordinator}, timeout {one.timeout_ms / 1000:g}s"
+    for transaction in found:
+        since = (
+            ""
+            if transaction.start_ms is None
+            else f" since {format_time(transaction.start_ms)} ({_open_for(transaction)})"
         )
-        if one.partitions:
-            print_table(("TOPIC", "PARTITION"), one.partitions)
+        click.echo(
+            f"transaction {printable(transaction.transactional_id)}: {transaction.state}{since}, "
+            f"producer {transaction.producer_id}, epoch {transaction.producer_epoch}, "
+            f"coordinator {transaction.coordinator}, timeout {transaction.timeout_ms / 1000:g}s"
+        )
+        if transaction.partitions:
+            print_table(("TOPIC", "PARTITION"), transaction.partitions)
 
 
 @transactions.command()
@@ -194,7 +208,7 @@ def _abort_id(target: Target, name: str, *, yes: bool) -> None:
 
 def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int, *, yes: bool) -> None:
     first = target.admin()
-    if partition not in {one.id for one in find_topic(first, topic).partitions}:
+    if partition not in {info.id for info in find_topic(first, topic).partitions}:
         raise click.ClickException(f"{topic} has no partition {partition}")
     if queries.has_offline_coordinator(first):
         raise click.ClickException(
@@ -202,7 +216,7 @@ def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int
         )
     with python_client.connect(target) as admin:
         writes = queries.open_writes(admin, [(topic, partition)])
-        found = next((one for one in writes if one.start_offset == start_offset), None)
+        found = next((write for write in writes if write.start_offset == start_offset), None)
         if found is None:
             raise click.ClickException(
                 f"no open transaction starts at offset {start_offset} of {topic}-{partition}; list them with: "
@@ -227,22 +241,24 @@ def _ids(words: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(word.removeprefix("transaction/") for word in words))
 
 
-def _name(one: queries.Transaction) -> str:
-    return f"transaction/{one.transactional_id}"
+def _name(transaction: queries.Transaction) -> str:
+    return f"transaction/{transaction.transactional_id}"
 
 
-def _open_for(one: queries.Transaction) -> str | None:
-    return None if one.start_ms is None else f"{max(0, int(time.time() - one.start_ms / 1000))}s"
+def _open_for(transaction: queries.Transaction) -> str | None:
+    return (
+        None if transaction.start_ms is None else f"{max(0, int(time.time() - transaction.start_ms / 1000))}s"
+    )
 
 
-def _object(one: queries.Transaction) -> dict[str, Any]:
+def _object(transaction: queries.Transaction) -> dict[str, Any]:
     return {
-        "transactionalId": one.transactional_id,
-        "state": one.state,
-        "producerId": one.producer_id,
-        "producerEpoch": one.producer_epoch,
-        "coordinator": one.coordinator,
-        "timeoutMs": one.timeout_ms,
-        "startTimeMs": one.start_ms,
-        "partitions": [{"topic": topic, "partition": number} for topic, number in one.partitions],
+        "transactionalId": transaction.transactional_id,
+        "state": transaction.state,
+        "producerId": transaction.producer_id,
+        "producerEpoch": transaction.producer_epoch,
+        "coordinator": transaction.coordinator,
+        "timeoutMs": transaction.timeout_ms,
+        "startTimeMs": transaction.start_ms,
+        "partitions": [{"topic": topic, "partition": number} for topic, number in transaction.partitions],
     }

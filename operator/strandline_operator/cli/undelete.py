@@ -189,7 +189,12 @@ async def _wait(store: ClusterStore, cluster: str, sets: TopicSets, is_running: 
     while is_running():
         world = await read_world(store, cluster)
         found = next(
-            (one for one in world.sets_named(sets.topic_name) if one.topic_id == sets.topic_id), None
+            (
+                candidate
+                for candidate in world.sets_named(sets.topic_name)
+                if candidate.topic_id == sets.topic_id
+            ),
+            None,
         )
         if found is None:
             raise click.ClickException(f"topic {sets.topic_name} was purged before it could be undeleted")

@@ -168,7 +168,7 @@ def _add_remote(
         for mechanism in wanted:
             remote.set_password(admin, name, password, mechanism.value, iterations)
         # Otherwise the previous password would stay valid with another mechanism.
-        remote.delete_credentials(admin, name, [one for one in before if one not in wanted])
+        remote.delete_credentials(admin, name, [stored for stored in before if stored not in wanted])
     click.echo(f"{'changed' if before else 'added'} {name} ({', '.join(wanted)})")
 
 

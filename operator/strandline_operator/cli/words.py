@@ -1,8 +1,8 @@
 """Resolves command names, including the spellings of kubectl, rpk, kcat and Kafka's scripts.
 
-`Commands` resolves each word separately. It ignores letter case and plurals, accepts the synonyms in `_SAME`, and accepts
-options such as `--create` or `-C` as command names. `Kinds` supports kubectl's word order: `delete topic x` runs `topics
-delete x`.
+`Commands` resolves each word separately. It ignores letter case and plurals, accepts the synonyms in `_SYNONYMS`, and
+accepts options such as `--create` or `-C` as command names. `Kinds` supports kubectl's word order: `delete topic x` runs
+`topics delete x`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import click
 from click.shell_completion import CompletionItem
 
 # Rows of synonyms. A word resolves to the first entry of its row that the group has.
-_SAME = (
+_SYNONYMS = (
     ("list", "get", "ls"),
     ("status", "info", "health"),
     ("describe", "show", "desc"),
@@ -55,7 +55,7 @@ class Commands(click.Group):
         """Return the names of all commands, including those that are not loaded yet."""
         return self.commands
 
-    def meant(self, word: str) -> str | None:
+    def resolve_name(self, word: str) -> str | None:
         """Resolve a word to the name of a command."""
         known = self.names()
         if word in known:
@@ -64,19 +64,19 @@ class Commands(click.Group):
             word = word[2:]
         elif word[:1] != "-":
             word = word.lower()
-            for one in (word, f"{word}s", word.removesuffix("s")):
-                if one in known:
-                    return one
-        same = (one for row in _SAME if word in row or f"{word}s" in row for one in row)
-        return next((one for one in same if one in known), None)
+            for candidate in (word, f"{word}s", word.removesuffix("s")):
+                if candidate in known:
+                    return candidate
+        synonyms = (candidate for row in _SYNONYMS if word in row or f"{word}s" in row for candidate in row)
+        return next((candidate for candidate in synonyms if candidate in known), None)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Resolve a word to a command."""
-        name = self.meant(cmd_name)
+        name = self.resolve_name(cmd_name)
         if name is not None:
             return self.load(ctx, name)
         root = ctx.find_root().command
-        if isinstance(root, Commands) and root is not self and root.meant(cmd_name) in self._elsewhere:
+        if isinstance(root, Commands) and root is not self and root.resolve_name(cmd_name) in self._elsewhere:
             return root.get_command(ctx, cmd_name)
         return None
 
@@ -91,15 +91,19 @@ class Commands(click.Group):
         if args and args[0][:1] == "-" and not set(args) & {*ctx.help_option_names, "--version"}:
             # In `acls --operation delete`, the last word is a value of the default command.
             default = self.commands.get(self._default)
-            options = [one for one in (default.params if default else ()) if isinstance(one, click.Option)]
-            valued = {name for one in options if not one.is_flag for name in one.opts}
+            options = [
+                option for option in (default.params if default else ()) if isinstance(option, click.Option)
+            ]
+            valued = {name for option in options if not option.is_flag for name in option.opts}
             found = [
-                at for at, word in enumerate(args) if self.meant(word) and not (at and args[at - 1] in valued)
+                at
+                for at, word in enumerate(args)
+                if self.resolve_name(word) and not (at and args[at - 1] in valued)
             ]
             if found:
                 # A word after an option may be that option's value.
                 at = min(found, key=lambda at: (args[at][:1] != "-", args[at - 1][:1] == "-"))
-                args = [str(self.meant(args[at])), *args[:at], *args[at + 1 :]]
+                args = [str(self.resolve_name(args[at])), *args[:at], *args[at + 1 :]]
             elif self._default:
                 args = [self._default, *args]
         elif not args and self._default and not ctx.resilient_parsing:
@@ -115,10 +119,10 @@ class Commands(click.Group):
             word, rest = "consume", [*rest, "--follow"]
         command = self.get_command(ctx, word)
         if command is None and not ctx.resilient_parsing:
-            raise click.UsageError(self.unknown(word), ctx)
-        return self.meant(word) or (command.name if command else None), command, rest
+            raise click.UsageError(self.unknown_message(word), ctx)
+        return self.resolve_name(word) or (command.name if command else None), command, rest
 
-    def unknown(self, word: str) -> str:
+    def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown command."""
         from strandline_operator.validation.schema import did_you_mean
 
@@ -187,13 +191,13 @@ class Kinds(LazyCommands):
         if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
             names = self._default_params(ctx, args)["words"]
             if len(names) > 1:
-                raise click.UsageError(self.unknown(names[0]), ctx)
+                raise click.UsageError(self.unknown_message(names[0]), ctx)
             args = [self._default if names else "clusters", *args]
         return super().parse_args(ctx, args)
 
     def _is_kind(self, word: str, *, alone: bool) -> bool:
         """Return whether a word is a kind. A single word may be a name instead, because a topic may be called `nodes`."""
-        name = self.meant(word)
+        name = self.resolve_name(word)
         return name is not None and not (self._default and alone and name[:-1] not in word.lower())
 
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
@@ -203,7 +207,7 @@ class Kinds(LazyCommands):
         with command.make_context(command.name, list(args), parent=ctx, resilient_parsing=True) as parsed:
             return parsed.params
 
-    def unknown(self, word: str) -> str:
+    def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown kind."""
         from strandline_operator.validation.schema import did_you_mean
 

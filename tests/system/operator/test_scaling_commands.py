@@ -32,7 +32,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_operator.cli import main, summary
 from strandline_operator.cli.layout import DataDir
-from strandline_operator.cli.scaling import Seen, move_row
+from strandline_operator.cli.scaling import Snapshot, move_row
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR
 
 
@@ -128,7 +128,7 @@ def rebalance(status: dict[str, Any], *, leaving: tuple[int, ...] = (), mode: st
     return Rebalance.from_object({**new_object(REBALANCE, "demo-1", spec, labels=labels), "status": status})
 
 
-def seen(replicas: int, leases: int, *rebalances: Rebalance, **more: Any) -> Seen:
+def seen(replicas: int, leases: int, *rebalances: Rebalance, **more: Any) -> Snapshot:
     """A cluster whose partitions are on brokers 0 and 1."""
     spec = {"replicas": replicas, **more.pop("spec", {})}
     running = {
@@ -137,7 +137,9 @@ def seen(replicas: int, leases: int, *rebalances: Rebalance, **more: Any) -> See
     }
     slices = more.pop("slices", [partition_set(partition(0, 1), partition(1, 0), name="t")])
     state = ClusterState("demo", **{"spread_over": frozenset((0, 1)), **more})
-    return Seen(Cluster.from_object(new_object(CLUSTER, "demo", spec)), state, running, rebalances, slices)
+    return Snapshot(
+        Cluster.from_object(new_object(CLUSTER, "demo", spec)), state, running, rebalances, slices
+    )
 
 
 PLAN = [
@@ -168,9 +170,9 @@ def test_it_is_said_what_is_left_to_do() -> None:
 def test_a_refusal_names_the_way_back() -> None:
     refused = rebalance({"phase": "Refused", "message": "no"}, leaving=(1, 2))
     found = seen(2, 3, refused, spec={"drainedBrokers": [1]})
-    assert found.refused is refused
+    assert found.rejected_rebalance is refused
     assert found.undo_commands == "strandline scale 3; strandline uncordon 1"
-    assert seen(3, 3, refused).refused is None, "it is about another wish"
+    assert seen(3, 3, refused).rejected_rebalance is None, "it is about another wish"
 
 
 def test_a_plan_is_shown_with_bytes_and_reasons() -> None:

@@ -6,7 +6,7 @@ import pytest
 from tests.harness.api.support import led, partition_set
 
 from strandline_broker.cluster.model import CLUSTER, BrokerLease, BrokerPhase, Cluster, new_object
-from strandline_operator.cli.scaling import Seen
+from strandline_operator.cli.scaling import Snapshot
 
 BLOCKED = "emptying broker 1: partitions of deleted topics left to move: 1; waiting for a leader of t-0"
 
@@ -19,4 +19,4 @@ def test_the_progress_names_deleted_topics(reported, printed):
     cluster = Cluster.from_object({**new_object(CLUSTER, "dev", {"replicas": 1}), "status": status})
     leases = {number: BrokerLease(number, "a", 1, {}, state=BrokerPhase.RUNNING) for number in (0, 1)}
     hidden = replace(partition_set("t", [led(1)]), deleting=True)
-    assert Seen(cluster, None, leases, [], [hidden]).unfinished() == printed
+    assert Snapshot(cluster, None, leases, [], [hidden]).unfinished() == printed

@@ -44,7 +44,7 @@ class Acl:
         implying = (
             acl.IMPLIED_BY.get(acl.Operation.parse(operation), ()) if self.permission == "Allow" else ()
         )
-        return self.operation in (operation, "All", *(one.text for one in implying))
+        return self.operation in (operation, "All", *(other.text for other in implying))
 
 
 def list_acls(admin: AdminClient) -> list[Acl]:
@@ -79,16 +79,16 @@ def list_acls(admin: AdminClient) -> list[Acl]:
             raise click.ClickException(str(denials.advice("CLUSTER_AUTHORIZATION_FAILED")))
     return sorted(
         Acl(
-            one.principal,
+            entry.principal,
             # librdkafka calls the cluster resource BROKER.
-            "Cluster" if one.restype is ResourceType.BROKER else _name(one.restype),
-            one.name,
-            _name(one.resource_pattern_type),
-            _name(one.operation),
-            _name(one.permission_type),
-            one.host,
+            "Cluster" if entry.restype is ResourceType.BROKER else _name(entry.restype),
+            entry.name,
+            _name(entry.resource_pattern_type),
+            _name(entry.operation),
+            _name(entry.permission_type),
+            entry.host,
         )
-        for one in found
+        for entry in found
     )
 
 
@@ -102,33 +102,33 @@ def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
         ResourceType,
     )
 
-    unknown = [one.operation for one in acls if _constant(one.operation) not in AclOperation.__members__]
+    unknown = [rule.operation for rule in acls if _constant(rule.operation) not in AclOperation.__members__]
     if unknown:
         raise click.ClickException(f"librdkafka cannot create an ACL for the operation {unknown[0]}")
     bindings = {
-        one: AclBinding(
-            ResourceType["BROKER" if one.resource_type == "Cluster" else _constant(one.resource_type)],
-            one.resource_name,
-            ResourcePatternType[_constant(one.pattern_type)],
-            one.principal,
-            one.host,
-            AclOperation[_constant(one.operation)],
-            AclPermissionType[_constant(one.permission)],
+        rule: AclBinding(
+            ResourceType["BROKER" if rule.resource_type == "Cluster" else _constant(rule.resource_type)],
+            rule.resource_name,
+            ResourcePatternType[_constant(rule.pattern_type)],
+            rule.principal,
+            rule.host,
+            AclOperation[_constant(rule.operation)],
+            AclPermissionType[_constant(rule.permission)],
         )
-        for one in acls
+        for rule in acls
     }
     try:
         futures = admin.create_acls(list(bindings.values()), request_timeout=TIMEOUT_S)
     except ValueError as error:
         raise click.ClickException(str(error)) from None
     failures = {}
-    for one, binding in bindings.items():
+    for rule, binding in bindings.items():
         try:
             result_of(futures[binding])
         except NoResponseError:
             raise
         except click.ClickException as error:
-            failures[one] = error.message
+            failures[rule] = error.message
     return failures
 
 
@@ -140,28 +140,28 @@ def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     from kafka.protocol.admin import DeleteAclsRequest
 
     failures = {
-        one: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
-        for one in acls
-        if "Unknown" in (one.resource_type, one.operation)
+        rule: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
+        for rule in acls
+        if "Unknown" in (rule.resource_type, rule.operation)
     }
-    known = [one for one in acls if one not in failures]
+    known = [rule for rule in acls if rule not in failures]
     filters = [
         DeleteAclsRequest.DeleteAclsFilter(
-            resource_type_filter=int(acl.ResourceType.parse(one.resource_type)),
-            resource_name_filter=one.resource_name,
-            pattern_type_filter=int(acl.PatternType.parse(one.pattern_type)),
-            principal_filter=one.principal,
-            host_filter=one.host,
-            operation=int(acl.Operation.parse(one.operation)),
-            permission_type=int(acl.Permission.parse(one.permission)),
+            resource_type_filter=int(acl.ResourceType.parse(rule.resource_type)),
+            resource_name_filter=rule.resource_name,
+            pattern_type_filter=int(acl.PatternType.parse(rule.pattern_type)),
+            principal_filter=rule.principal,
+            host_filter=rule.host,
+            operation=int(acl.Operation.parse(rule.operation)),
+            permission_type=int(acl.Permission.parse(rule.permission)),
         )
-        for one in known
+        for rule in known
     ]
     results = admin.send(DeleteAclsRequest(filters=filters)).filter_results
-    for one, result in zip(known, results, strict=True):
+    for rule, result in zip(known, results, strict=True):
         for part in (result, *result.matching_acls):
             if part.error_code:
-                failures[one] = error_of(part.error_code, part.error_message).message
+                failures[rule] = error_of(part.error_code, part.error_message).message
     return failures
 
 

@@ -68,7 +68,10 @@ class PartitionLag:
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
     """Return the groups by name, and the errors of brokers that did not list theirs."""
     listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
-    found = {one.group_id: GroupListing(one.group_id, _type(one), _state(one)) for one in listed.valid}
+    found = {
+        listing.group_id: GroupListing(listing.group_id, _type(listing), _state(listing))
+        for listing in listed.valid
+    }
     return found, [explain(error) for error in listed.errors]
 
 
@@ -84,11 +87,12 @@ def list_other_groups(admin: AdminClient, known: Collection[str]) -> list[GroupL
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
     return [
-        GroupListing(one.id, one.protocol_type, re.sub(r"\B([A-Z])", r" \1", one.state).lower())
-        if one.protocol_type
-        else GroupListing(one.id, "share or streams", "unknown")
-        for one in found
-        if one.id not in known and (one.error is None or one.error.code() == KafkaError.GROUP_ID_NOT_FOUND)
+        GroupListing(group.id, group.protocol_type, re.sub(r"\B([A-Z])", r" \1", group.state).lower())
+        if group.protocol_type
+        else GroupListing(group.id, "share or streams", "unknown")
+        for group in found
+        if group.id not in known
+        and (group.error is None or group.error.code() == KafkaError.GROUP_ID_NOT_FOUND)
     ]
 
 
@@ -135,9 +139,9 @@ def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Off
     }
     return {
         name: {
-            (one.topic, one.partition): one.offset
-            for one in result_of(future).topic_partitions
-            if one.offset != _NO_OFFSET
+            (partition.topic, partition.partition): partition.offset
+            for partition in result_of(future).topic_partitions
+            if partition.offset != _NO_OFFSET
         }
         for name, future in futures.items()
     }
@@ -157,11 +161,13 @@ def topic_lags(
     }
     positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = _end_offsets(admin, {partition for partition, _ in positions})
-    behind = lags(target, admin, positions, ends)
+    lag_by_position = lags(target, admin, positions, ends)
     found: dict[str, dict[str, int]] = {name: {} for name in groups}
     for name, offsets in by_group.items():
         for partition, offset in sorted(offsets.items()):
-            found[name][partition[0]] = found[name].get(partition[0], 0) + behind.get((partition, offset), 0)
+            found[name][partition[0]] = found[name].get(partition[0], 0) + lag_by_position.get(
+                (partition, offset), 0
+            )
     return found
 
 
@@ -171,16 +177,16 @@ def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[Par
     readers = {partition: member for member in group.members for partition in member.partitions}
     positions = _read_positions(group, committed)
     ends = _end_offsets(admin, positions)
-    behind = lags(target, admin, positions.items(), ends)
+    lag_by_position = lags(target, admin, positions.items(), ends)
     return [
         PartitionLag(
-            *one,
-            committed.get(one),
-            ends.get(one),
-            behind.get((one, positions[one])),
-            readers.get(one),
+            *partition,
+            committed.get(partition),
+            ends.get(partition),
+            lag_by_position.get((partition, positions[partition])),
+            readers.get(partition),
         )
-        for one in sorted(positions)
+        for partition in sorted(positions)
     ]
 
 
@@ -210,13 +216,13 @@ def _end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offse
 def _group(found: Any) -> Group:
     members = [
         Member(
-            one.member_id,
-            one.client_id,
-            one.host,
-            one.group_instance_id,
-            sorted((part.topic, part.partition) for part in one.assignment.topic_partitions),
+            member.member_id,
+            member.client_id,
+            member.host,
+            member.group_instance_id,
+            sorted((part.topic, part.partition) for part in member.assignment.topic_partitions),
         )
-        for one in found.members
+        for member in found.members
     ]
     coordinator = found.coordinator.id if found.coordinator else None
     return Group(found.group_id, _type(found), _state(found), coordinator, found.partition_assignor, members)

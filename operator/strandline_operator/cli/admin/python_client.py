@@ -68,7 +68,7 @@ def connect(target: Target) -> Iterator[PythonAdmin]:
         # kafka-python reports a wrong address, protocol or password only as a timeout.
         target.admin()
     logging.getLogger("kafka").setLevel(logging.CRITICAL)
-    servers = [re.sub(r"^\w+://", "", one) for one in re.findall(r"[^,\s]+", target.addresses)]
+    servers = [re.sub(r"^\w+://", "", server) for server in re.findall(r"[^,\s]+", target.addresses)]
     try:
         client = KafkaAdminClient(bootstrap_servers=servers, **translate(target.settings))
     except errors.KafkaError as error:

@@ -32,12 +32,17 @@ def list_quotas(admin: PythonAdmin, entity: Entity, *, exact: bool = False) -> l
     check(response)
     found = [
         Quota(
-            dict(sorted(((one.entity_type, one.entity_name) for one in entry.entity), reverse=True)),
-            dict(sorted((one.key, one.value) for one in entry.values)),
+            dict(
+                sorted(
+                    ((component.entity_type, component.entity_name) for component in entry.entity),
+                    reverse=True,
+                )
+            ),
+            dict(sorted((limit.key, limit.value) for limit in entry.values)),
         )
         for entry in response.entries or ()
     ]
-    return sorted(found, key=lambda one: [(kind, name or "") for kind, name in one.entity.items()])
+    return sorted(found, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
 
 
 def alter_quota(admin: PythonAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:

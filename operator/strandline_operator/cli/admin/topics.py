@@ -56,21 +56,21 @@ class Setting:
 
 def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     """Return the partitions of a topic, in order. Raises ClickException if the topic does not exist."""
-    found = sorted(find_topic(admin, topic).partitions, key=lambda one: one.id)
+    found = sorted(find_topic(admin, topic).partitions, key=lambda partition: partition.id)
     leaders = _leaders(found)
     # ListOffsets for a partition without a leader would wait until it times out.
     online = [(topic, number) for number in leaders]
     starts, ends = list_offsets(admin, online, "earliest"), list_offsets(admin, online, "latest")
     return [
         PartitionInfo(
-            one.id,
-            leaders.get(one.id),
-            [node.id for node in one.replicas],
-            [node.id for node in one.isr],
-            starts.get((topic, one.id)),
-            ends.get((topic, one.id)),
+            partition.id,
+            leaders.get(partition.id),
+            [node.id for node in partition.replicas],
+            [node.id for node in partition.isr],
+            starts.get((topic, partition.id)),
+            ends.get((topic, partition.id)),
         )
-        for one in found
+        for partition in found
     ]
 
 
@@ -89,7 +89,11 @@ def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[
 
 
 def _leaders(partitions: Iterable[Any]) -> dict[int, int]:
-    return {one.id: one.leader.id for one in partitions if one.leader and one.leader.id >= 0}
+    return {
+        partition.id: partition.leader.id
+        for partition in partitions
+        if partition.leader and partition.leader.id >= 0
+    }
 
 
 def count_records(
@@ -101,9 +105,9 @@ def count_records(
     upper limit because it includes transaction markers and compacted records.
     """
     ranges = {
-        one.partition: range(one.start, one.end)
-        for one in partitions
-        if one.start is not None and one.end is not None
+        partition.partition: range(partition.start, partition.end)
+        for partition in partitions
+        if partition.start is not None and partition.end is not None
     }
     small = {number: offsets for number, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS}
     counted = lags(
@@ -130,7 +134,10 @@ def tier_offsets(
     if admin.call(lambda client: client.api_versions())[ListOffsetsRequest.API_KEY][1] < _TIERED_VERSION:
         return {}
     local, tiered = (_special_offsets(admin, leaders, at) for at in (_EARLIEST_LOCAL, _LATEST_TIERED))
-    return {one: (local.get(one), tiered[one] + 1 if one in tiered else None) for one in leaders}
+    return {
+        partition: (local.get(partition), tiered[partition] + 1 if partition in tiered else None)
+        for partition in leaders
+    }
 
 
 def _special_offsets(admin: PythonAdmin, leaders: Mapping[Partition, int], at: int) -> dict[Partition, int]:
@@ -145,9 +152,9 @@ def _special_offsets(admin: PythonAdmin, leaders: Mapping[Partition, int], at: i
         topics = [Request.ListOffsetsTopic(name=name, partitions=parts) for name, parts in wanted.items()]
         request = Request(replica_id=-1, topics=topics, timeout_ms=int(TIMEOUT_S * 1000))
         for result in admin.send(request, leader).topics:
-            for one in result.partitions:
-                if not one.error_code and one.offset >= 0:
-                    found[result.name, one.partition_index] = one.offset
+            for response in result.partitions:
+                if not response.error_code and response.offset >= 0:
+                    found[result.name, response.partition_index] = response.offset
     return found
 
 

@@ -48,7 +48,7 @@ class OpenWrite:
 def list_ids(admin: PythonAdmin, producer_ids: Collection[int] = ()) -> list[str]:
     """Return the transactional ids that the user may describe: all, or those of these producers."""
     listed = admin.call(lambda client: client.list_transactions(producer_id_filters=producer_ids))
-    return sorted({one.transactional_id for listings in listed.values() for one in listings})
+    return sorted({listing.transactional_id for listings in listed.values() for listing in listings})
 
 
 def describe_transactions(admin: PythonAdmin, ids: Collection[str]) -> list[Transaction]:
@@ -68,15 +68,15 @@ def describe_transactions(admin: PythonAdmin, ids: Collection[str]) -> list[Tran
     return [
         Transaction(
             name,
-            one.state.value,
-            one.producer_id,
-            one.producer_epoch,
-            one.coordinator_id,
-            one.transaction_timeout_ms,
-            one.transaction_start_time_ms if one.state.value in OPEN_STATES else None,
-            sorted((part.topic, part.partition) for part in one.topic_partitions),
+            transaction.state.value,
+            transaction.producer_id,
+            transaction.producer_epoch,
+            transaction.coordinator_id,
+            transaction.transaction_timeout_ms,
+            transaction.transaction_start_time_ms if transaction.state.value in OPEN_STATES else None,
+            sorted((part.topic, part.partition) for part in transaction.topic_partitions),
         )
-        for name, one in sorted(found.items())
+        for name, transaction in sorted(found.items())
     ]
 
 
@@ -86,40 +86,44 @@ def open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> list[O
     if not before:
         return []
     owners = {
-        (one.producer_id, partition): one.transactional_id
-        for one in describe_transactions(admin, list_ids(admin, {one.producer_id for one in before}))
-        if one.state in OPEN_STATES
-        for partition in one.partitions
+        (transaction.producer_id, partition): transaction.transactional_id
+        for transaction in describe_transactions(
+            admin, list_ids(admin, {open_.producer_id for open_ in before})
+        )
+        if transaction.state in OPEN_STATES
+        for partition in transaction.partitions
     }
     # A transaction that completed between the two queries would appear to hang.
     return [
-        replace(one, transactional_id=owners.get((one.producer_id, one.partition)))
-        for one in sorted(before & _open_writes(admin, {one.partition for one in before}))
+        replace(write, transactional_id=owners.get((write.producer_id, write.partition)))
+        for write in sorted(before & _open_writes(admin, {open_.partition for open_ in before}))
     ]
 
 
 def _open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> set[OpenWrite]:
     from kafka import TopicPartition
 
-    found = admin.call(lambda client: client.describe_producers([TopicPartition(*one) for one in partitions]))
+    found = admin.call(
+        lambda client: client.describe_producers([TopicPartition(*partition) for partition in partitions])
+    )
     return {
         OpenWrite(
             (partition.topic, partition.partition),
-            one.current_transaction_start_offset,
-            one.producer_id,
-            one.producer_epoch,
-            one.coordinator_epoch,
+            producer.current_transaction_start_offset,
+            producer.producer_id,
+            producer.producer_epoch,
+            producer.coordinator_epoch,
         )
         for partition, state in found.items()
-        for one in state.active_producers
-        if one.current_transaction_start_offset >= 0
+        for producer in state.active_producers
+        if producer.current_transaction_start_offset >= 0
     }
 
 
 def has_offline_coordinator(admin: AdminClient) -> bool:
     """Return whether some transactional ids have no coordinator, so that listings omit them."""
     topic = admin.list_topics(timeout=TIMEOUT_S).topics.get(_STATE_TOPIC)
-    return topic is not None and any(one.leader < 0 for one in topic.partitions.values())
+    return topic is not None and any(partition.leader < 0 for partition in topic.partitions.values())
 
 
 def fence(target: Target, transaction: Transaction) -> None:

@@ -24,7 +24,7 @@ def list_users(admin: PythonAdmin) -> dict[str, list[str]]:
         user.user: [
             name
             for name, number in _MECHANISMS.items()
-            if any(one.mechanism == number for one in user.credential_infos)
+            if any(credential.mechanism == number for credential in user.credential_infos)
         ]
         for user in response.results
     }

@@ -122,7 +122,7 @@ async def _open_objects(
         if local:
             from strandline_broker.cluster.sqlite_store import SqliteStore
 
-            store = SqliteStore(DataDir(target.folder).store_file)
+            store = SqliteStore(DataDir(target.existing_data_dir).store_file)
             return StoreObjects(store, await store.cluster_name(CLUSTER_NAME))
     except StoreError as error:
         raise click.ClickException(f"the cluster store cannot be opened: {error}") from error

@@ -82,11 +82,15 @@ class Queries:
         replicas: Counter[int] = Counter()
         rows = []
         for name, topic in sorted(metadata.topics.items()):
-            partitions = [one for _, one in sorted(topic.partitions.items())]
-            leads.update(one.leader for one in partitions)
-            replicas.update(broker_id for one in partitions for broker_id in one.replicas)
-            short = [one.id for one in partitions if len(one.isrs) < len(one.replicas)]
-            rows.append({"name": name, "leaders": [one.leader for one in partitions], "short": short})
+            partitions = [partition for _, partition in sorted(topic.partitions.items())]
+            leads.update(partition.leader for partition in partitions)
+            replicas.update(broker_id for partition in partitions for broker_id in partition.replicas)
+            short = [
+                partition.id for partition in partitions if len(partition.isrs) < len(partition.replicas)
+            ]
+            rows.append(
+                {"name": name, "leaders": [partition.leader for partition in partitions], "short": short}
+            )
         brokers = [
             # Metadata omits a broker that is down, but partitions still list it as a replica.
             _broker(broker_id, metadata.brokers.get(broker_id), leads[broker_id], replicas[broker_id])
@@ -105,9 +109,9 @@ class Queries:
         _, admin = self.connect()
         partitions = topics.describe_partitions(admin, name)
         ranges = {
-            (name, one.partition): range(one.start, one.end)
-            for one in partitions
-            if one.start is not None and one.end is not None
+            (name, partition.partition): range(partition.start, partition.end)
+            for partition in partitions
+            if partition.start is not None and partition.end is not None
         }
         stable, counts = list_offsets(admin, ranges, "latest", committed=True), self._count(ranges)
         settings = topics.describe_settings(admin, name)
@@ -115,19 +119,21 @@ class Queries:
             "name": name,
             "partitions": [
                 {
-                    "partition": one.partition,
-                    "leader": -1 if one.leader is None else one.leader,
-                    "replicas": one.replicas,
-                    "inSync": one.isr,
-                    "start": one.start,
-                    "end": one.end,
-                    "stable": stable.get((name, one.partition)),
-                    "records": counts.get((name, one.partition)),
+                    "partition": partition.partition,
+                    "leader": -1 if partition.leader is None else partition.leader,
+                    "replicas": partition.replicas,
+                    "inSync": partition.isr,
+                    "start": partition.start,
+                    "end": partition.end,
+                    "stable": stable.get((name, partition.partition)),
+                    "records": counts.get((name, partition.partition)),
                 }
-                for one in partitions
+                for partition in partitions
             ],
-            "config": settings and {one.name: one.value for one in settings if not one.is_default},
-            "defaults": settings and {one.name: one.value for one in settings if one.is_default},
+            "config": settings
+            and {setting.name: setting.value for setting in settings if not setting.is_default},
+            "defaults": settings
+            and {setting.name: setting.value for setting in settings if setting.is_default},
         }
 
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
@@ -137,12 +143,15 @@ class Queries:
         online = [
             (name, number)
             for name in names[:MAX_COUNTED_TOPICS]
-            if name in known and all(one.leader >= 0 for one in known[name].partitions.values())
+            if name in known and all(partition.leader >= 0 for partition in known[name].partitions.values())
             for number in known[name].partitions
         ]
         _, admin = self.connect()
         starts = list_offsets(admin, online, "earliest")
-        ranges = {one: range(starts[one], end) for one, end in list_offsets(admin, starts, "latest").items()}
+        ranges = {
+            partition: range(starts[partition], end)
+            for partition, end in list_offsets(admin, starts, "latest").items()
+        }
         totals: Counter[str] = Counter()
         for (name, _number), count in self._count(ranges).items():
             totals[name] += count
@@ -154,14 +163,18 @@ class Queries:
             self._counts, self._counts_expire_at = {}, time.monotonic() + _COUNT_CACHE_S
         cache = self._counts
         missing = {
-            one: offsets
-            for one, offsets in ranges.items()
-            if 0 < len(offsets) <= topics.MAX_COUNTED_OFFSETS and (one, offsets) not in cache
+            partition: offsets
+            for partition, offsets in ranges.items()
+            if 0 < len(offsets) <= topics.MAX_COUNTED_OFFSETS and (partition, offsets) not in cache
         }
-        starts = [(one, offsets.start) for one, offsets in missing.items()]
-        counted = lags(*self.connect(), starts, {one: offsets.stop for one, offsets in missing.items()})
-        cache.update({(one, missing[one]): count for (one, _), count in counted.items()})
-        return {one: cache.get((one, offsets), len(offsets)) for one, offsets in ranges.items()}
+        starts = [(partition, offsets.start) for partition, offsets in missing.items()]
+        counted = lags(
+            *self.connect(), starts, {partition: offsets.stop for partition, offsets in missing.items()}
+        )
+        cache.update({(partition, missing[partition]): count for (partition, _), count in counted.items()})
+        return {
+            partition: cache.get((partition, offsets), len(offsets)) for partition, offsets in ranges.items()
+        }
 
     def groups(self) -> Json:
         """Return the groups of every type. Consumer groups have their member count and their lag by topic."""
@@ -170,7 +183,7 @@ class Queries:
         described = groups.describe_groups(admin, sorted(listed)[:MAX_GROUPS], skip_denied=True)
         by_topic = groups.topic_lags(target, admin, described)
         try:
-            listed |= {one.name: one for one in groups.list_other_groups(admin, listed)}
+            listed |= {listing.name: listing for listing in groups.list_other_groups(admin, listed)}
         except click.ClickException as error:
             errors.append(error.message)
         rows = []
@@ -192,19 +205,24 @@ class Queries:
             "coordinator": group.coordinator,
             "assignor": group.assignor,
             "members": [
-                {"id": one.member_id, "client": one.client_id, "host": one.host, "instance": one.instance_id}
-                for one in group.members
+                {
+                    "id": member.member_id,
+                    "client": member.client_id,
+                    "host": member.host,
+                    "instance": member.instance_id,
+                }
+                for member in group.members
             ],
             "partitions": [
                 {
-                    "topic": one.topic,
-                    "partition": one.partition,
-                    "committed": one.committed,
-                    "end": one.end,
-                    "lag": one.lag,
-                    "member": one.member and one.member.member_id,
+                    "topic": progress.topic,
+                    "partition": progress.partition,
+                    "committed": progress.committed,
+                    "end": progress.end,
+                    "lag": progress.lag,
+                    "member": progress.member and progress.member.member_id,
                 }
-                for one in groups.partition_lags(target, admin, group)
+                for progress in groups.partition_lags(target, admin, group)
             ],
         }
 
@@ -220,15 +238,15 @@ class Queries:
         return {
             "acls": [
                 {
-                    "principal": one.principal,
-                    "type": one.resource_type,
-                    "name": one.resource_name,
-                    "prefixed": one.pattern_type == "Prefixed",
-                    "operation": one.operation,
-                    "permission": one.permission,
-                    "host": one.host,
+                    "principal": acl.principal,
+                    "type": acl.resource_type,
+                    "name": acl.resource_name,
+                    "prefixed": acl.pattern_type == "Prefixed",
+                    "operation": acl.operation,
+                    "permission": acl.permission,
+                    "host": acl.host,
                 }
-                for one in found
+                for acl in found
             ]
         }
 

@@ -119,9 +119,14 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     online, offline = _partitions(admin, topic, wanted.partition)
     starts = list_offsets(admin, [(topic, number) for number in online], "earliest")
     ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
-    bounds = {one[1]: range(max(starts[one], wanted.floor.get(one[1], 0)), end) for one, end in ends.items()}
-    unplaced = [one for one in ends if one[1] not in wanted.cursor]
-    placed = {one[1]: at for one, at in positions.resolve(admin, unplaced, wanted.position).items()}
+    bounds = {
+        partition[1]: range(max(starts[partition], wanted.floor.get(partition[1], 0)), end)
+        for partition, end in ends.items()
+    }
+    unplaced = [partition for partition in ends if partition[1] not in wanted.cursor]
+    placed = {
+        partition[1]: at for partition, at in positions.resolve(admin, unplaced, wanted.position).items()
+    }
     placed |= wanted.cursor
     origin = {
         number: min(max(placed.get(number, offsets.stop), offsets.start), offsets.stop)
@@ -162,11 +167,11 @@ def _partitions(admin: AdminClient, topic: str, only: int | None) -> tuple[list[
     described = find_topic(admin, topic).partitions
     if not permitted_topics(admin, [topic], "READ"):
         raise ReadDeniedError(f"your user does not have the permission Read on topic {topic}")
-    chosen = [one for one in described if only in (None, one.id)]
+    chosen = [partition for partition in described if only in (None, partition.id)]
     if not chosen:
         raise click.ClickException(f"{topic} has no partition {only}, only 0 to {len(described) - 1}")
-    online = [one.id for one in chosen if one.leader and one.leader.id >= 0]
-    return online, sorted({one.id for one in chosen}.difference(online))
+    online = [partition.id for partition in chosen if partition.leader and partition.leader.id >= 0]
+    return online, sorted({partition.id for partition in chosen}.difference(online))
 
 
 class Scan:
@@ -237,7 +242,7 @@ class Scan:
     def take_page(self) -> list[Json]:
         """Return the first matches in the search's direction, and move the cursor back to the first one left over."""
         backward = self._wanted.backward
-        merged = heapq.merge(*self._matches.values(), key=lambda one: one["timestamp"], reverse=backward)
+        merged = heapq.merge(*self._matches.values(), key=lambda match: match["timestamp"], reverse=backward)
         page: list[Json] = []
         taken = dict.fromkeys(self._matches, 0)
         for record in islice(merged, PAGE_RECORDS):

@@ -52,30 +52,32 @@ class BrokerStatus:
         found = await self._get("/v1/overview", "topics")
         if found is None:
             return {**overview, "status": "unreachable" if self._url or self._objects else "none"}
-        topics = {one["name"]: one for one in found["topics"]}
-        brokers = {one["id"]: one for one in overview["brokers"]}
-        for one in found["brokers"]:
+        topics = {topic["name"]: topic for topic in found["topics"]}
+        brokers = {broker["id"]: broker for broker in overview["brokers"]}
+        for broker in found["brokers"]:
             # The addresses from Kafka's protocol are those of the listener that this user connects to.
-            addresses = brokers.get(one["id"], {}).get("addresses") or one.get("addresses", [])
-            brokers[one["id"]] = {**one, "addresses": addresses}
+            addresses = brokers.get(broker["id"], {}).get("addresses") or broker.get("addresses", [])
+            brokers[broker["id"]] = {**broker, "addresses": addresses}
         return {
             **overview,
             **{name: found[name] for name in _CLUSTER_FIELDS if name in found},
             "status": "available",
             "brokers": [brokers[broker_id] for broker_id in sorted(brokers)],
-            "topics": [{**one, **topics.get(one["name"], {})} for one in overview["topics"]],
+            "topics": [{**topic, **topics.get(topic["name"], {})} for topic in overview["topics"]],
         }
 
     async def extend_topic(self, topic: Json) -> Json:
         """Return a topic's details with each partition's size and the boundary between bucket and volume."""
         found = await self._get(f"/v1/topics/{topic['name']}", "partitions") or {"partitions": []}
         tiers = {
-            one["partition"]: {name: one[name] for name in _TIER_FIELDS if name in one}
-            for one in found["partitions"]
+            partition["partition"]: {name: partition[name] for name in _TIER_FIELDS if name in partition}
+            for partition in found["partitions"]
         }
         return {
             **topic,
-            "partitions": [{**one, **tiers.get(one["partition"], {})} for one in topic["partitions"]],
+            "partitions": [
+                {**partition, **tiers.get(partition["partition"], {})} for partition in topic["partitions"]
+            ],
         }
 
     async def _get(self, path: str, expected_field: str) -> Json | None:
