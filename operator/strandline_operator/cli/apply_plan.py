@@ -1,9 +1,9 @@
-"""Decides what manifests change in the store of `strandline dev`, and what each change gives up.
+"""Decides what manifests change in the store of `strandline dev`, and which data or protection each change removes.
 
-The embedded store holds one Cluster. A Cluster manifest configures that one whatever its name, and every other object
-belongs to it whatever its clusterRef says, so manifests written for Kubernetes work unchanged. On Kubernetes a manifest
-under another name would be another cluster. So the Cluster records the name of the manifest that configured it last, and a
-manifest under another name is rejected if it removes brokers, access control or records.
+The embedded store holds one Cluster. A Cluster manifest configures that one regardless of its name, and every other
+object belongs to it regardless of its clusterRef, so manifests written for Kubernetes work unchanged. On Kubernetes, a
+manifest under another name would create another cluster. The Cluster therefore records the name of the manifest that last
+configured it, and a manifest under another name is rejected if it removes brokers, access control or records.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from strandline_operator.validation.manifests import Document, validate
 from strandline_operator.validation.schema import ManifestError, Problem, child_path
 
 ANNOTATION_SOURCE = "strandline.io/manifest"
-"""The file in the folder of `strandline dev --manifests` that declares an object."""
+"""The file in the directory of `strandline dev --manifests` that declares an object."""
 ANNOTATION_MANIFEST_NAME = "strandline.io/manifest-name"
 """The name in the manifest that configured the Cluster last."""
 # The fields of a Cluster that commands write. Any other field came from a manifest.

@@ -487,7 +487,7 @@ def read_headers(message: Message) -> list[tuple[str, bytes | None]] | None:
 
 
 def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:
-    """Return the topics on which the user has an operation such as READ. Unlike an attempt, this causes no denial."""
+    """Return the topics on which the user has an operation such as READ. The broker logs no denial for this check."""
     from confluent_kafka import KafkaError, TopicCollection
 
     if not names:
@@ -500,7 +500,7 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
         for name, future in futures.items()
         if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART)
     }
-    # A broker that does not report operations leaves only the attempt.
+    # If the broker does not report operations, the caller must try the operation.
     return {
         name
         for name, allowed in found.items()

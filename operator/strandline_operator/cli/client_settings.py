@@ -1,7 +1,7 @@
 """Translates the settings of `--properties` and `--property` for librdkafka. They may have Java's names or librdkafka's.
 
-A properties file is often shared with other programs, so a setting that librdkafka does not take is skipped. A security
-setting is never skipped unless it cannot affect which brokers the client trusts or how it authenticates.
+A properties file is often shared with other programs, so a setting that librdkafka rejects is skipped. A security
+setting is skipped only if it cannot affect which brokers the client trusts or how it authenticates.
 """
 
 from __future__ import annotations
@@ -195,12 +195,13 @@ def _translate_tls(values: dict[str, str]) -> None:
         raise ValueError(
             "ssl.cipher.suites: Java's names are not supported; use OpenSSL's, or remove the setting"
         )
-    values.pop("ssl.protocol", None)  # the newest version that Java offers
+    values.pop("ssl.protocol", None)  # In Java, this only selects the newest version to offer.
     versions = set(re.findall(r"[^\s,]+", values.pop("ssl.enabled.protocols", "")))
     if versions and "TLSv1.2" not in versions:
         if "TLSv1.3" not in versions:
             raise ValueError("ssl.enabled.protocols: only TLSv1.2 and TLSv1.3 are supported")
-        # librdkafka has no setting for the version. This list applies to TLS 1.2 only, and needs a key that is not set.
+        # librdkafka has no setting for the TLS version. The cipher list applies only up to TLS 1.2, and PSK ciphers need a
+        # pre-shared key that is never set, so only TLS 1.3 can succeed.
         values["ssl.cipher.suites"] = "PSK"
 
 

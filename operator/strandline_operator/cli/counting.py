@@ -153,7 +153,7 @@ def _count_skipped(
     """Store in `skipped` the number of offsets without a record after each pending start offset.
 
     Each round reads one range per partition, beginning with the range nearest to the end. All start offsets within a
-    range share that read.
+    range share that read. Reading stops at a limit, and offsets that were not read count as records.
     """
     limit = min(max(_LAG_RECORDS // len(pending), 1), _LAG_RECORDS_PER_PARTITION)
     bytes_left = _LAG_BYTES

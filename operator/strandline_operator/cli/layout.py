@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 CLUSTER_NAME = "demo"
 # The inter-broker listener. It binds a free port, which the broker publishes in its Lease.
 INTERNAL_LISTENER = "INTERNAL"
-# Marks the objects that `strandline tier restore` created, with the id of the cluster whose records they hold.
 DEFAULT_DATA_DIR = ".strandline"
 HTTP_PORT_OFFSET = 1000
 _MAX_LOG_BYTES = 16 << 20

@@ -65,7 +65,7 @@ async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str]
 
 
 async def keep_rejecting_outsiders(store: SqliteStore, view: ClusterView) -> None:
-    """Report to the objects of namespaces that are not tenants, until cancelled. Raises StoreError."""
+    """Keep rejecting the objects of namespaces that are not tenants, until cancelled. Raises StoreError."""
     await view.wait_until(lambda seen: seen.cluster is not None and "tenants" in seen.cluster.spec)
     while True:
         await asyncio.sleep(_POLL_INTERVAL_S)

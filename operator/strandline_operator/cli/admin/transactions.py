@@ -93,7 +93,7 @@ def open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> list[O
         if transaction.state in OPEN_STATES
         for partition in transaction.partitions
     }
-    # A transaction that completed between the two queries would appear to hang.
+    # Query the leaders again, because a transaction that completed since the first query would appear to hang.
     return [
         replace(write, transactional_id=owners.get((write.producer_id, write.partition)))
         for write in sorted(before & _open_writes(admin, {open_.partition for open_ in before}))

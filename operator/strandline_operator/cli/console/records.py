@@ -223,7 +223,8 @@ class Scan:
 
     def _read_backward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
         newest = {n: deque[Json](maxlen=self._quota - len(self._matches[n])) for n in ranges}
-        # An incomplete window is discarded, so the first round must complete one for the search to advance.
+        # A partly read window is discarded, so the first round ignores the deadline until it completes a window. Only
+        # later rounds have windows longer than the quota.
         has_advanced = any(len(offsets) > self._quota for offsets in ranges.values())
 
         def visit(message: Message) -> None:
