@@ -430,16 +430,16 @@ class FolderSync:
         for key, polls in list(self._missing.items()):
             if polls < POLLS_BEFORE_PRUNING:
                 continue
-            del self._missing[key]
-            del self._applied[key]
             kind, name = key
-            store = store_in(self._store, self._namespaces.pop(key))
+            store = store_in(self._store, self._namespaces[key])
             if kind == CLUSTER:
                 self._report(
                     f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
                 )
             elif await _delete(store, kind, name.rpartition("/")[2], still_declared=topic_names):
                 self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
+            # This comes last, so that the next poll retries after a StoreError.
+            del self._missing[key], self._applied[key], self._namespaces[key]
 
     async def _report_leftovers(self, declared: set[Key]) -> None:
         objects, _ = await self._store.list(TOPIC)

@@ -11,6 +11,7 @@ import pytest
 
 from strandline_broker.cluster.model import CLUSTER, REBALANCE, TOPIC, new_object
 from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import Unavailable
 from strandline_operator.cli.apply import FolderSync
 
 HEAD = "apiVersion: strandline.io/v1alpha1\n"
@@ -218,5 +219,23 @@ def test_topics_of_others_are_never_pruned(tmp_path: Path) -> None:
         (b.path / "a.yaml").unlink()
         await b.look(4)
         assert set(await b.topics()) == {"theirs"}
+
+    play(tmp_path / "m", scenario)
+
+
+def test_pruning_is_retried_after_a_store_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object, **__: object) -> None:
+        raise Unavailable("the database is locked")
+
+    async def scenario(b: Bench) -> None:
+        b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
+        await b.look()
+        (b.path / "a.yaml").unlink()
+        with monkeypatch.context() as patch:
+            patch.setattr(SqliteStore, "delete_if", fail)
+            with pytest.raises(Unavailable):
+                await b.look(2)
+        await b.look(2)
+        assert await b.topics() == {}
 
     play(tmp_path / "m", scenario)
