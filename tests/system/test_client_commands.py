@@ -357,3 +357,11 @@ def test_describe_waits_for_a_broker_that_lags_the_store(
     assert (result.stderr, result.stdout.splitlines()[0]) == ("", "topic fresh: 1 partition, 0 records")
     assert re.search(r"^0 +0 +0 +0 +0 +0 +0 +0 +- +-$", result.stdout, re.MULTILINE), result.stdout
     assert "retention: 7 days\n" in result.stdout
+
+
+def test_produce_reads_a_pipe_that_is_named_as_a_file(shell: Shell) -> None:
+    read_end, write_end = os.pipe()
+    os.write(write_end, b"1\n2\n")
+    os.close(write_end)
+    with os.fdopen(read_end):
+        assert shell.out("produce", "piped", "-f", f"/dev/fd/{read_end}") == "2 records written to piped\n"

@@ -135,7 +135,7 @@ def produce(
         functools.partial(parse_json, common=common) if as_json else _line_reader(key, key_separator, common)
     )
     for name in names:
-        if name != _STDIN and not Path(name).is_file():
+        if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
             raise click.ClickException(f"{name}: there is no such file")
     settings = {
         "enable.idempotence": _allows_idempotence(target.settings),
@@ -232,9 +232,13 @@ class _Writer:
                 self._send_file(name, read, encoding)
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
-            stopped = names != [_STDIN]
+            stopped = list(names) != [_STDIN]
         except InputError as error:
             self._failure = self._failure or str(error)
+        except OSError as error:
+            self._failure = (
+                self._failure or f"{error.filename or 'the input'} cannot be read: {error.strerror}"
+            )
         while self._producer.flush(0.5):
             pass
         count = f"{self._written} record{'' if self._written == 1 else 's'} written to {self._topic}"
