@@ -149,6 +149,7 @@ class Log:
         "_late_roll",
         "_needs_roll_check",
         "_next_offset",
+        "_reopening_thread",
         "_sealed_bytes",
         "_sealing",
         "_staged_bytes",
@@ -212,6 +213,9 @@ class Log:
         # Incremented by every truncation, which invalidates the end offsets that earlier syncs captured.
         self.sync_round = 0
         self._in_flight: list[SyncWork] = []
+        self.failed = ""
+        # The thread that runs `reopen`, or 0. Another failure resets it, so that the log stays offline.
+        self._reopening_thread = 0
 
     @classmethod
     def open(
@@ -268,7 +272,6 @@ class Log:
         self.snapshots: list[int] = loaded.snapshots
         self.start_offset = self._wanted_start = loaded.start_offset
         self.tier: LogTier | None = loaded.tier
-        self.failed = ""
         self.staged: list[Batch] = []
         self._staged_bytes = 0
         self.now_ms = now_ms
@@ -356,7 +359,13 @@ class Log:
     def fail(self, reason: str) -> None:
         """Take the log offline."""
         logger.error("%s is offline until it is reopened: %s", self.directory, reason)
+        self._reopening_thread = 0
         self.failed = reason
+
+    @property
+    def is_offline_for_caller(self) -> bool:
+        """Whether the log has failed and the calling thread is not the one that is reopening it."""
+        return bool(self.failed) and self._reopening_thread != threading.get_ident()
 
     async def wait_for_changes(self) -> None:
         """Wait for the current steps. Raises KafkaError(KAFKA_STORAGE_ERROR) if the log is offline afterwards."""
@@ -973,7 +982,7 @@ class Log:
 
         The change is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
-        if self.failed:
+        if self.is_offline_for_caller:
             self._raise_offline()
         assert not self.staged, "batches are staged"
         if offset < self._wanted_start:
@@ -1073,7 +1082,7 @@ class Log:
         If the earlier records are in the bucket, `epochs` (epoch, start offset) and `producers` give the state at `offset`.
         The change is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
-        if self.failed:
+        if self.is_offline_for_caller:
             self._raise_offline()
         assert not self.staged, "batches are staged"
         try:
@@ -1217,7 +1226,7 @@ class Log:
 
     def begin_sync(self) -> SyncWork | None:
         """Capture the unsynced changes for a thread to sync. Return None if there are none or the log is offline."""
-        if self.failed or not self.wants_sync:
+        if self.is_offline_for_caller or not self.wants_sync:
             return None
         files = self._dirty_files
         if self._active_dirty:
@@ -1317,6 +1326,8 @@ class Log:
     def reopen(self, now_ms: int) -> None:
         """Bring a failed log back online, truncated to its synced end because later data may exist only in the page cache.
 
+        `failed` stays set until the end, because it keeps retention and the cleaner away from the half-loaded log.
+
         Blocks. Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk still fails.
         """
         with self.changes.inline():
@@ -1325,6 +1336,7 @@ class Log:
             synced_end, recovery_point = self.synced_end, self.recovery_point
             self._forget_files()
             self.sync_round += 1
+            self._reopening_thread = threading.get_ident()
             try:
                 self._load(now_ms, recovery_point, self.start_offset, clean=False, names_synced=False)
                 if self.end_offset > synced_end:
@@ -1336,10 +1348,17 @@ class Log:
                 self.fail(f"reopening failed: {error}")
                 self.files.forget_directory(self.directory)
                 self._raise_offline()
+            else:
+                if self.is_offline_for_caller:
+                    self._raise_offline()
+                self.failed = ""
+            finally:
+                self._reopening_thread = 0
 
     def abandon(self, reason: str) -> None:
         """Release all files without writing anything more. The log is unusable afterwards. Blocks."""
         with self.small_files_lock:
+            self._reopening_thread = 0
             self.failed = reason
         self.changes.cancel(DiskError(errno.ECANCELED, reason, self.directory))
         self._forget_files()
@@ -1420,7 +1439,7 @@ class SyncWork:
         # Read `small_files` under the lock, because a later sync clears it and writes newer contents.
         with self.log.small_files_lock:
             # A failed log may have been deleted or moved, and its paths may belong to a new log of that name.
-            if self.is_step or not self.log.failed:
+            if self.is_step or not self.log.is_offline_for_caller:
                 for path, data in self.small_files:
                     action(path, data)
 

@@ -575,6 +575,8 @@ class LogManager:
         """
         unsynced: list[Log] = []
         for log in self if logs is None else logs:
+            if log.failed:
+                continue  # a thread may be reopening the log
             try:
                 log.roll_if_older(now_ms, log.config.roll_ms)
                 apply_retention(log, now_ms, high_watermark_of(log))
@@ -629,7 +631,7 @@ class LogManager:
 
     def evict_excess_producers(self, max_producers: int = MAX_ALL_PRODUCERS) -> None:
         """Evict idempotent producers until all logs together have at most `max_producers`. Call it every few seconds."""
-        evict_excess_producers((log.producers for log in self), max_producers)
+        evict_excess_producers((log.producers for log in self if not log.failed), max_producers)
 
     def checkpoint(self, high_watermarks: Mapping[TopicPartition, int] | None = None) -> Checkpoint:
         """Capture all offsets; `write` the result in a thread, about once a minute."""

@@ -426,3 +426,30 @@ class TestSync:
         work.run()
         assert log.finish_sync(work)
         assert log.synced_end == 3
+
+
+def test_a_log_stays_offline_until_reopening_has_finished(open_log: OpenLog, disk: FailingDisk) -> None:
+    log = open_log()
+    append(log, make_batch(3))
+    log.sync()
+    append(log, make_batch(2))
+    log.fail("a sync failed")
+    reasons = []
+    disk.before_sync = lambda _: reasons.append(log.failed)
+    log.reopen(NOW_MS)
+    assert set(reasons) == {"a sync failed"}
+    assert (log.failed, log.end_offset, log.wants_sync) == ("", 3, False)
+
+
+def test_reopening_does_not_hide_a_failure_that_happens_meanwhile(
+    open_log: OpenLog, disk: FailingDisk
+) -> None:
+    log = open_log()
+    append(log, make_batch())
+    log.fail("a sync failed")
+    disk.before_sync = lambda _: log.fail("another sync failed")
+    with pytest.raises(KafkaError, match="another sync failed"):
+        log.reopen(NOW_MS)
+    disk.before_sync = lambda _: None
+    log.reopen(NOW_MS)
+    assert not log.failed
