@@ -6,13 +6,14 @@ An entry leaves the buffer only after a step of the log's `FileChanges` has writ
 from __future__ import annotations
 
 import logging
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
 from strandline_broker.log.files import ClosedFile
 
 if TYPE_CHECKING:
     import struct
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from strandline_broker.log.changes import FileChanges
     from strandline_broker.log.files import FileCache
@@ -25,7 +26,17 @@ Entry = TypeVar("Entry", bound=tuple[int, ...])
 class IndexFile(Generic[Entry]):
     """The first `_stored` entries are in the file, and the others are in `_tail`."""
 
-    __slots__ = ("_changes", "_cuts", "_files", "_stored", "_tail", "_writes", "path", "write_failed")
+    __slots__ = (
+        "_changes",
+        "_cuts",
+        "_files",
+        "_is_rebuilding",
+        "_stored",
+        "_tail",
+        "_writes",
+        "path",
+        "write_failed",
+    )
 
     entry_format: ClassVar[struct.Struct]
 
@@ -38,6 +49,7 @@ class IndexFile(Generic[Entry]):
         self._writes = 0
         # Counts truncations, each of which invalidates the unfinished writes.
         self._cuts = 0
+        self._is_rebuilding = False
         self.write_failed = False
         """Whether the last write failed. The writing thread sets it, so that later steps can read it."""
 
@@ -57,12 +69,26 @@ class IndexFile(Generic[Entry]):
         """Write all buffered entries. Return the file to sync afterwards, or None if an inline write failed."""
         return ClosedFile(self._files.disk, self.path) if self._write(len(self._tail)) else None
 
+    @contextmanager
+    def rebuilding(self) -> Iterator[None]:
+        """Buffer the entries that the block adds to an empty index, and then write all of them or none.
+
+        Nothing is written if the block raises an exception.
+        """
+        assert not len(self), "the index was cleared"
+        self._is_rebuilding = True
+        try:
+            yield
+        finally:
+            self._is_rebuilding = False
+        self._write(len(self._tail), whole=True)
+
     def _spill(self, count: int) -> None:
-        """Write the oldest `count` buffered entries, unless a write is in progress."""
-        if not self._writes:
+        """Write the oldest `count` buffered entries, unless a write or a rebuild is in progress."""
+        if not (self._writes or self._is_rebuilding):
             self._write(count)
 
-    def _write(self, count: int) -> bool:
+    def _write(self, count: int, *, whole: bool = False) -> bool:
         disk, path, cuts = self._files.disk, self.path, self._cuts
         position, data = self._stored * self.entry_format.size, self._encode(self._tail[:count])
         stored = self._stored + count
@@ -70,7 +96,10 @@ class IndexFile(Generic[Entry]):
         def write() -> None:
             has_failed = True
             try:
-                _write_end(disk, path, position, data)
+                if whole:
+                    _write_whole(disk, path, data)
+                else:
+                    _write_end(disk, path, position, data)
                 has_failed = False
             except OSError:
                 self._mark_incomplete(path)
@@ -137,3 +166,16 @@ def _write_end(disk: Disk, path: str, position: int, data: bytes) -> None:
             file.append([data])
     finally:
         file.close()
+
+
+def _write_whole(disk: Disk, path: str, data: bytes) -> None:
+    """Fill an empty file so that a crash cannot leave a valid part of `data`. Blocks. Raises DiskError.
+
+    The file has one extra byte until the data is durable, and an index that ends inside an entry is rejected on loading.
+    """
+    with closing(disk.open(path, create=True)) as file:
+        file.truncate(len(data) + 1)
+        file.datasync()
+        file.pwrite(data, 0)
+        file.datasync()
+        file.truncate(len(data))

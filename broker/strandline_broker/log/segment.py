@@ -281,20 +281,30 @@ class Segment:
                 self._build_indexes()
             except CorruptBatch as error:
                 logger.error("%s; the rest of the segment cannot be read", error)
+            except OSError:
+                self._indexes_loaded, self._max_timestamp = False, None  # the next use starts again
+                raise
 
     def _build_indexes(self) -> None:
         """Rebuild both indexes from the batch headers.
 
-        Raises CorruptBatch, after indexing everything before the corrupt batch.
+        Recovery trusts the indexes below the recovery point. A partial offset index only slows lookups down, but a partial
+        time index would make retention delete the segment early, so the time index is written completely or not at all.
+
+        Raises DiskError. Raises CorruptBatch, after indexing everything before the corrupt batch.
         """
         self.start_indexing()
-        try:
-            for position, header in self._checked_headers(0):
-                self.index_batch(position, header.last_offset, header.max_timestamp, header.size)
-        finally:
+        corruption = None
+        with self._time_index.rebuilding():
+            try:
+                for position, header in self._checked_headers(0):
+                    self.index_batch(position, header.last_offset, header.max_timestamp, header.size)
+            except CorruptBatch as error:
+                corruption = error
             self._time_index.maybe_append(self.max_timestamp, self._max_timestamp_offset)
-            self._offset_index.flush()
-            self._time_index.flush()
+        self._offset_index.flush()
+        if corruption is not None:
+            raise corruption
 
     def _checked_headers(self, start: int) -> Iterator[tuple[int, BatchHeader]]:
         """Like `headers`, but raise CorruptBatch for an offset that cannot belong to this segment."""

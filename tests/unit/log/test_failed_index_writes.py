@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 from dataclasses import replace
 from uuid import UUID
 
@@ -134,3 +135,43 @@ def test_the_cleaner_discards_a_segment_whose_index_cannot_be_written(
     assert not log.failed
     assert aborted(log) == [(7, 0, 1)]
     assert not [name for name in log.disk.listdir(log.directory) if name.endswith(CLEANED_SUFFIX)]
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_an_interrupted_rebuild_is_repeated(
+    open_log: OpenLog, disk: FailingDisk, monkeypatch: pytest.MonkeyPatch, is_restarted: bool
+) -> None:
+    log = fill(open_log(CONFIG))
+    log.roll(NOW_MS)
+    append(log, make_batch())
+    log.close()
+    disk.remove(TIME_INDEX)
+    log = open_log(CONFIG, clean=True)
+    iter_headers = segment.iter_headers
+
+    def fail_halfway(*arguments):
+        yield from itertools.islice(iter_headers(*arguments), 12)
+        raise DiskError(errno.EIO, "a read failed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(segment, "iter_headers", fail_halfway)
+        with pytest.raises(DiskError):
+            _ = log.segments[0].max_timestamp
+    if is_restarted:
+        log.abandon("crashed")
+        log = open_log(CONFIG, recovery_point=log.end_offset)
+    assert log.segments[0].max_timestamp == NEWEST_MS
+
+
+def test_a_rebuilt_time_index_is_invalid_until_it_is_durable(open_log: OpenLog, disk: FailingDisk) -> None:
+    log = fill(open_log(CONFIG))
+    log.roll(NOW_MS)
+    log.close()
+    complete = disk.read_bytes(TIME_INDEX)
+    disk.remove(TIME_INDEX)
+    log = open_log(CONFIG, clean=True)
+    synced = []
+    disk.before_sync = lambda path: synced.append(disk.read_bytes(path))
+    assert log.segments[0].max_timestamp == NEWEST_MS
+    assert synced == [bytes(len(complete) + 1), complete + bytes(1)]
+    assert disk.read_bytes(TIME_INDEX) == complete
