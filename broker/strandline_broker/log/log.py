@@ -169,10 +169,10 @@ class Log:
         "failed",
         "files",
         "in_background",
-        "is_paused",
         "keeper",
         "now_ms",
         "on_written",
+        "pause_count",
         "producers",
         "recovery",
         "request_sync",
@@ -205,8 +205,8 @@ class Log:
         """The source of new segment files while `changes` is not inline."""
         self.on_written: Callable[[], object] = lambda: None
         """Called when a step has advanced `written_end`."""
-        self.is_paused = False
-        """Whether appends are rejected, to leave the last free disk space to a deletion."""
+        self.pause_count = 0
+        """Appends are rejected while this is above 0, to leave the last free disk space to a deletion."""
         self.producers = ProducerState(expiration_ms=producer_expiration_ms)
         self.files = files
         self._config = config
@@ -554,7 +554,7 @@ class Log:
         staged = self.staged
         if not staged:
             return
-        if self.changes.blocks_appends or self.is_paused:
+        if self.changes.blocks_appends or self.pause_count:
             self._unstage()
             raise self._storage_error("the log is waiting for the disk")
         self.staged = []

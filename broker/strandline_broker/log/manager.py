@@ -613,15 +613,15 @@ class LogManager:
 
     @contextmanager
     def appends_paused(self) -> Iterator[None]:
-        """Make all logs reject appends in the block."""
+        """Make all logs reject appends in the block. Blocks may overlap."""
         logs = tuple(self)
         for log in logs:
-            log.is_paused = True
+            log.pause_count += 1
         try:
             yield
         finally:
             for log in logs:
-                log.is_paused = False
+                log.pause_count -= 1
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Set `producer.id.expiration.ms` for all current and future logs."""

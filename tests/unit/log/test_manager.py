@@ -588,3 +588,16 @@ class TestFlusher:
                 assert go_on.wait(10)
 
         asyncio.run(scenario())  # `hold` needs a real thread to block
+
+
+def test_appends_stay_paused_until_the_last_overlapping_pause_ends(disk: FailingDisk) -> None:
+    logs = LogManager(disk, ManualClock())
+    logs.open()
+    log = logs.open_or_create("topic", 0, UUID(int=1), LogConfig())
+    with logs.appends_paused():
+        with logs.appends_paused():
+            pass
+        with pytest.raises(KafkaError, match="waiting for the disk"):
+            append(log, make_batch())
+    append(log, make_batch())
+    assert logs.close()
