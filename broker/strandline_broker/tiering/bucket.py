@@ -173,6 +173,7 @@ class Tiering:
         threads: Threads,
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
+        purged_ids: Callable[[], frozenset[UUID]] = frozenset,
     ) -> None:
         """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
         try:
@@ -196,8 +197,11 @@ class Tiering:
         self._loop = asyncio.get_running_loop()
         self._executor = threads.pool("tiering")
         self._archivers: dict[TopicIdPartition, Archiver] = {}
-        # The last epoch of each partition in which something may have been written to the bucket.
+        # The last epoch of each partition in which something may have been written to the bucket. It guards invariant 4, so
+        # an entry is removed only when its topic is purged and can never be written again.
         self._last_written_epoch: dict[TopicIdPartition, int] = {}
+        self._purged_ids = purged_ids
+        self._forgotten_ids = frozenset[UUID]()
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
@@ -266,6 +270,7 @@ class Tiering:
             threads=threads,
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
+            purged_ids=lambda: view.purged_ids,
         )
 
     def _new_id(self) -> UUID:
@@ -307,9 +312,11 @@ class Tiering:
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
         epoch = partition.leader_epoch
-        is_own = leadership.state.leader_incarnation == self.incarnation
+        # The last epoch of a purged topic may be forgotten already, so its archiver must not write.
+        is_own = leadership.state.leader_incarnation == self.incarnation and key[0] not in self._purged_ids()
         is_new = is_own and self._last_written_epoch.get(key, -1) < epoch
-        self._last_written_epoch[key] = max(epoch, self._last_written_epoch.get(key, -1))
+        if key[0] not in self._purged_ids():
+            self._last_written_epoch[key] = max(epoch, self._last_written_epoch.get(key, -1))
         keys = PartitionKeys(self.cluster_id, partition.topic, key[0], key[1])
         archiver = self._archivers[key] = Archiver(
             partition,
@@ -366,6 +373,7 @@ class Tiering:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             self._polls += 1
+            self._forget_purged_topics()
             for key, archiver in list(self._archivers.items()):
                 try:
                     if not archiver.has_died:
@@ -377,6 +385,14 @@ class Tiering:
                 except Exception:
                     archiver.has_died = True
                     logger.exception("%r: tiering failed and will be restarted", archiver.partition)
+
+    def _forget_purged_topics(self) -> None:
+        purged = self._purged_ids()
+        if purged != self._forgotten_ids:
+            self._forgotten_ids = purged
+            self._last_written_epoch = {
+                key: epoch for key, epoch in self._last_written_epoch.items() if key[0] not in purged
+            }
 
     def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
         """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""

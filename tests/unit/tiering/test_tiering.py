@@ -51,6 +51,7 @@ class World:
         self.bucket = bucket or MemoryStore()
         self.synced: list[Log] = []
         partition.log.request_sync = self.synced.append
+        self.purged_ids = frozenset[UUID]()
         self.tiering = Tiering(
             load(None, [*OWN, *assignments], {}),
             self.bucket,
@@ -60,6 +61,7 @@ class World:
             clock=LoopClock(),
             rng=random.Random(1),
             threads=InlineThreads(),
+            purged_ids=lambda: self.purged_ids,
         )
         self.tiering.roles_changed(cast("Any", Replicas(partition)))
         self._task = asyncio.get_running_loop().create_task(self.tiering.run())
@@ -192,3 +194,23 @@ def test_the_newest_snapshot_of_group_offsets_is_found_or_said_why_not() -> None
         await world.close()
 
     virtually(test)
+
+
+def test_the_last_written_epoch_is_forgotten_only_when_the_topic_is_purged() -> None:
+    async def test() -> None:
+        partition = led()
+        world = World(partition)
+        world.tiering.roles_changed(cast("Any", SimpleNamespace(protects_compacted=True, led=lambda _: [])))
+        world.purged_ids = frozenset({UUID(int=999)})
+        await asyncio.sleep(5)
+        assert list(world.tiering._last_written_epoch) == [(KEYS.topic_id, 0)]
+        world.purged_ids |= {KEYS.topic_id}
+        await asyncio.sleep(5)
+        assert not world.tiering._last_written_epoch
+        # The replica manager may learn of the purge later.
+        world.tiering.roles_changed(cast("Any", Replicas(partition)))
+        assert not world.tiering.archiver((KEYS.topic_id, 0)).state.may_write
+        assert not world.tiering._last_written_epoch
+        await world.close()
+
+    run(test)
