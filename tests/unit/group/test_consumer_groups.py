@@ -8,7 +8,7 @@ from tests.harness.group.consumers import GROUP, REBALANCE_TIMEOUT_MS, Consumer,
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
-from strandline_broker.group.consumer import migration
+from strandline_broker.group.consumer import migration, patterns
 from strandline_broker.group.consumer.heartbeat import validate
 from strandline_broker.group.modern import slices, target
 from strandline_broker.group.requests import (
@@ -260,6 +260,24 @@ def test_an_invalid_pattern_is_rejected_without_creating_the_group(pattern):
     response = coordinator.beat(Consumer("m", pattern=pattern))
     assert response["error_code"] is ErrorCode.INVALID_REGULAR_EXPRESSION
     assert (coordinator.group, coordinator.log) == (None, [])
+
+
+def test_an_oversized_result_is_resolved_again_only_after_a_change():
+    coordinator = Coordinator(a=1, b=1)
+    member = Consumer("m", topics=frozenset(), pattern=".*")
+    resolve = (patterns.RESOLVE, GROUP)
+    coordinator.start(coordinator.heartbeat_of(member))
+    coordinator.auto_commit = False
+    coordinator.fire(resolve)
+    coordinator.fail_next(ErrorCode.MESSAGE_TOO_LARGE)
+    coordinator.auto_commit = True
+    for _ in range(3):
+        coordinator.start(coordinator.heartbeat_of(member))
+        assert resolve not in coordinator.timers
+        coordinator.wait(patterns.MIN_REFRESH_INTERVAL_MS)
+    member.pattern = "a"
+    coordinator.settle(member)
+    assert partitions(member) == [0]
 
 
 def test_a_large_assignment_is_computed_after_the_heartbeat_and_survives_a_failover_halfway():

@@ -48,6 +48,8 @@ class ConsumerGroup(ModernGroup[Member]):
         self.predecessor: Any = None  # a group of either type
         self.resolved: dict[str, Resolved] = {}
         self.resolving: Computation[dict[str, Resolved]] | None = None
+        # The patterns, pattern version and time of the last result, if the log rejected it as too large.
+        self.oversized_result: tuple[frozenset[str], int, int] | None = None
         # The number of members with each regular expression, and of classic members with each protocol.
         self.patterns: Counter[str] = Counter()
         self.classic_protocols: Counter[str] = Counter()

@@ -10,9 +10,10 @@ Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handle
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.consumer.records import Resolved
 from strandline_broker.group.modern.group import Part
@@ -59,13 +60,16 @@ def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool
     """Start to resolve the group's patterns if one is new, topics or ACLs have changed, or the results are old."""
     if not group.patterns or group.resolving is not None:
         return
-    last = next(iter(group.resolved.values()), None)
-    if last is not None:
+    attempt = group.oversized_result
+    if attempt is None and (last := next(iter(group.resolved.values()), None)) is not None:
+        attempt = (frozenset(group.resolved), last.version, last.timestamp_ms)
+    if attempt is not None:
+        patterns, version, timestamp_ms = attempt
         # The clock of the previous coordinator may have been ahead.
-        age_ms = abs(out.now_ms - last.timestamp_ms)
+        age_ms = abs(out.now_ms - timestamp_ms)
         is_current = (
-            group.resolved.keys() == group.patterns.keys()
-            and last.version == group.cluster.pattern_version
+            group.patterns.keys() == patterns
+            and version == group.cluster.pattern_version
             and age_ms <= out.config.consumer_regex_refresh_interval_ms
         )
         if is_current or age_ms <= MIN_REFRESH_INTERVAL_MS:
@@ -84,6 +88,8 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
         group.resolving = computation
         out.arm((RESOLVE, group.group_id), 0)
         return
+    group.oversized_result = None
+    out.when_failed(partial(_delay_if_oversized, group, results))
     changed = False
     for pattern, resolved in results.items():
         if pattern in group.patterns:
@@ -93,6 +99,19 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
     group.update_epoch(
         out, bump=changed or group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
     )
+
+
+def _delay_if_oversized(
+    group: ConsumerGroup, results: dict[str, Resolved], error: ErrorCode, out: Outbox
+) -> None:
+    """Treat results that do not fit into one batch as current, so that the next heartbeat does not compute them again."""
+    if error is ErrorCode.UNKNOWN_SERVER_ERROR:  # `response_error` maps MESSAGE_TOO_LARGE to this
+        result = next(iter(results.values()))
+        group.oversized_result = (frozenset(results), result.version, result.timestamp_ms)
+        out.note(
+            f"group {quoted(group.group_id)}: its regular expressions match more topics than fit into one batch, so the "
+            "previous matches stay in effect; use narrower expressions"
+        )
 
 
 def _resolve(
