@@ -196,7 +196,8 @@ def plan_topics(
 ) -> TopicsPlan:
     """Plan the restore of the found topics, except internal ones.
 
-    `target` is the id of the new cluster. `tiers` returns whether a topic configuration enables tiering.
+    `target` is the id of the new cluster. `tiers` returns whether a topic configuration enables tiering. A single problem,
+    such as a damaged topic or two selected topics with one name, results in a plan without any topics.
     """
     problems = [f"there is no topic {name} in the bucket" for name in choice.unknown(found)]
     skipped: list[tuple[str, str]] = []
@@ -391,8 +392,9 @@ def plan_offsets(
 ) -> OffsetsPlan:
     """Plan the offsets snapshots of the new cluster, for the restored `topics`.
 
-    `partition_of(group, count)` returns a group's partition. `restored_at_ms` is the creation time of the new cluster,
-    and must be the same on every run with this `sequence`.
+    `partition_of(group, count)` returns a group's partition. `restored_at_ms` is the creation time of the new cluster, and
+    must be the same on every run with this `sequence`. If the old offsets topic is ambiguous or damaged, the plan contains
+    only problems.
     """
     candidates = [
         topic

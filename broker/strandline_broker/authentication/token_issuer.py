@@ -94,7 +94,10 @@ class TokenIssuer:
         await self.refresh()
 
     async def refresh(self) -> None:
-        """Fetch the keys if a refresh is due. A failure is logged, and the current keys are kept."""
+        """Fetch the keys if they are missing or old, or if a token had an unknown key.
+
+        A failure is logged, and the current keys are kept.
+        """
         now = self._monotonic()
         if now - self._fetched_at < _REFRESH_S and self.verifier is not None and not self._on_unknown_key:
             return
@@ -141,7 +144,11 @@ class TokenIssuer:
         self._on_unknown_key = True
 
     async def _fetch(self) -> dict[str, Any]:
-        """Return the issuer's name and keys. Raises TokenIssuerError."""
+        """Return the issuer's name and keys. Raises TokenIssuerError.
+
+        A configured `keys_url` needs no discovery. Otherwise the discovery document must name the configured issuer. With
+        neither setting, the issuer is the Kubernetes cluster.
+        """
         settings = self._settings
         access = None
         if settings.issuer is None and settings.keys_url is None:
@@ -190,7 +197,7 @@ async def _get(
     *,
     tls: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
-    """Return a JSON object. Raises TokenIssuerError."""
+    """Read a JSON object from a `file:` URL, or download one of limited size. Raises TokenIssuerError."""
     if url.startswith("file:"):
         return _object(url, await asyncio.to_thread(_read, url))
     headers = dict(_ACCEPT)

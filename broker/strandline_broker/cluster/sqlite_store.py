@@ -429,9 +429,9 @@ class _Worker:
         return asyncio.wrap_future(done)
 
     def _work(self) -> None:
-        """Run the queued operations.
+        """Run one batch of queued operations, and requeue the rest of it if the write lock would be held too long.
 
-        There is one call per operation, so most calls find that a batch already ran theirs.
+        There is one call per operation, so most calls find that an earlier batch has already run their operation.
         """
         batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), self._batch_size))]
         if not batch:
@@ -446,7 +446,7 @@ class _Worker:
         except Exception as error:  # noqa: BLE001 - passed to the caller
             outcomes = [error] * len(batch)
         left = batch[len(outcomes) :]
-        self._waiting.extendleft(reversed(left))  # each of these still has a `_work` call queued
+        self._waiting.extendleft(reversed(left))  # a `_work` call is still queued for each operation
         for (_, done), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
                 done.set_exception(outcome)

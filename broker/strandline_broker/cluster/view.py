@@ -404,6 +404,7 @@ class ClusterCache:
         return change
 
     def _index(self, change: Change) -> None:
+        """Update the lookup tables and the record of changes for one changed object."""
         if change.substantial and change.kind in _SAVED_KINDS:
             self._record_change(change)
         if change.kind == LEASE:

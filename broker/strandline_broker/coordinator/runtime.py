@@ -145,6 +145,10 @@ class CoordinatorRuntime(Generic[M]):
             self._execute(slot, slot.machine.on_timer(key, now_ms))
 
     def _execute(self, slot: Slot[M], effects: Effects, verification: Verification | None = None) -> None:
+        """Append a shard's records, send its immediate responses, update its timers and pass on decided transactions.
+
+        If the append fails immediately, the shard handles the failure, and the resulting effects are executed next.
+        """
         waiting = deque((effects,))
         while waiting:
             effects = waiting.popleft()

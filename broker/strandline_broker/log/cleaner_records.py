@@ -153,7 +153,7 @@ def _select(
     header: BatchHeader,
     drop_tombstones: bool,
 ) -> tuple[Selection, int]:
-    """Return the selection and the position after the last record."""
+    """Drop superseded and keyless records below `mapped_end`. Return the selection and the position after the records."""
     base_offset = header.base_offset
     runs, run_start = list[Run](), -1
     kept = keyless = tombstones = 0
@@ -199,7 +199,7 @@ def _select(
                 if length > MAX_PLAIN_KEY_BYTES:
                     key = blake2b(key, digest_size=_DIGEST_BYTES).digest()
                 retained = latest.get(key, -1) <= offset
-                if retained and data[value] == 1:  # a null value
+                if retained and data[value] == 1:  # a tombstone: 1 encodes the value length -1
                     retained = not drop_tombstones
                     tombstones += retained
             if not retained:

@@ -520,7 +520,8 @@ def _rewrite_range(disk: Disk, path: str, start: int, end: int) -> None:
 def complete_swaps(files: FileCache, directory: str) -> bool:
     """Complete all pending segment swaps, and return whether the directory needs a sync. Raises DiskError.
 
-    This is safe to repeat after a crash at any point.
+    Each `.log.swap` file replaces the segments that it covers. A corrupt one is discarded if its first original segment
+    still exists. This is safe to repeat after a crash at any point.
     """
     disk = files.disk
     names = disk.listdir(directory)

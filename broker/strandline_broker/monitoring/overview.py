@@ -401,6 +401,7 @@ class Overview:
         ]
 
     async def _lay_out(self) -> _Layout:
+        """Collect leaders, replica counts, under-replicated partitions and reassignments from the view, in slices."""
         view = self._broker.view
         layout = _Layout(view.version)
         processed = 0

@@ -378,7 +378,10 @@ class Connection:
             self._burst()
 
     def _burst(self) -> None:
-        """Handle the complete frames in the inbox, then send the ready responses of all connections."""
+        """Handle the complete frames in the inbox, then send the ready responses of all connections.
+
+        Consecutive requests of one API form a run, whose latency is measured only once.
+        """
         hub = self._hub
         inbox = self._inbox
         outbox = self._outbox

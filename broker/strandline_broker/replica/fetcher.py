@@ -522,6 +522,7 @@ class LeaderFetcher:
     # -- responses -----------------------------------------------------------------------------------------------------
 
     def _apply_response(self, key: FetchKey, row: FetchedPartition, sent_at: float) -> None:
+        """Apply the leader's response for one partition, as the table in the module docstring describes."""
         followed = self._followed.get(key)
         if (
             followed is None
@@ -555,11 +556,11 @@ class LeaderFetcher:
                 if row.compaction is not None:
                     learn_compaction(partition.log, row.compaction, followed.epoch)
                     if partition.log.changes.blocks_appends:
-                        # The records are fetched again. The backoff grows if the offsets cannot be written.
+                        # The compaction offsets must be durable first, so fetch the records again after a backoff.
                         self._delay(followed, followed.backoff.next_s())
                         return
                 if row.tier is not None:
-                    # Ages count from the request, because a delayed response must not make records look younger.
+                    # Date the reported ages from the request, so that a delayed response cannot make records look younger.
                     elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
                     partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
                 if len(row.records):

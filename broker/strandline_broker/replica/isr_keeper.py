@@ -285,7 +285,11 @@ class IsrKeeper:
     async def _write(
         self, limit: asyncio.Semaphore, slice_: PartitionSet, changes: dict[int, _Change]
     ) -> bool:
-        """Send one patch. Return False if its outcome is unknown or the store considers it invalid."""
+        """Send one patch. Return False if its outcome is unknown or the store considers it invalid.
+
+        A rejected attempt is withdrawn, unless an earlier write of the same state had an unknown outcome, because the store
+        may have applied that write.
+        """
         keys = {(slice_.topic_id, index) for index in changes}
         self._writing |= keys
         try:

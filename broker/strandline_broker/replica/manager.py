@@ -433,7 +433,11 @@ class ReplicaManager:
         return False
 
     async def _persist_state(self) -> None:
-        """Persist the newest cluster state and derive this broker's assignments from it."""
+        """Persist the newest cluster state and derive this broker's assignments from it.
+
+        Logs that are no longer assigned are closed, and changed partitions become due for a role change. If this broker
+        starts a new replica of a partition that it once gave up, the record of the former copy is dropped first.
+        """
         version = self._view.version
         serves_hidden = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
         scope = _Scope(self.has_retired, serves_hidden, self.protects_compacted)
@@ -477,7 +481,7 @@ class ReplicaManager:
                 if key not in self._open:
                     self._closed[key] = None
                 elif self._open[key].hidden != assignment.partitions[key][0].deleting:
-                    to_close.append(key)  # deleted or undeleted: the log is reopened in its other directory
+                    to_close.append(key)  # a deletion or undeletion moves the log to another directory
         self._close(to_close)
         self._due.update(dict.fromkeys(to_close))
 

@@ -140,6 +140,7 @@ class _Acceptor:
         loop.add_reader(sock.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:
+        """Accept a limited number of connections. Report every error, but pause only if resources are exhausted."""
         for _ in range(_ACCEPTS_PER_WAKEUP):
             if self._closed:
                 return

@@ -413,7 +413,8 @@ class Authorizer:
     ) -> bool:
         """Return whether `principal` could perform the operation on at least one resource of this type (KIP-679).
 
-        This requires an Allow pattern that no Deny pattern covers completely.
+        This requires an Allow pattern that no Deny pattern covers completely. With `allow_if_no_rule`, it is enough that no
+        rule names the resource `*`, because some name is then assumed to match no rule.
         """
         if self.is_super_user(principal):
             return True

@@ -525,7 +525,8 @@ class Broker:
         self.ready = False
         self.replicas.stop_opening_logs()
         if self.keeper is not None:
-            # A successor that is the last broker to stop cannot load the offsets, because its ISR is too small.
+            # Save the group offsets to the bucket before the hand-over too. If the next coordinator is the last broker to
+            # stop, its ISR is too small to load them.
             await self.keeper.before_stop()
         await self._registration.drain()
         await self.replication.hand_over()

@@ -284,7 +284,11 @@ class Archiver:
         self.handle(RaiseLogStart(self._tier.wanted_log_start))
 
     def handle(self, event: Event) -> None:
-        """Deliver an event to the protocol and execute the resulting effects."""
+        """Deliver an event to the protocol and execute the resulting effects.
+
+        While the local log is being reset, events are queued, or dropped if they will be generated again. A partition that
+        is recovering its log starts serving once the protocol allows appends, after a repair if the log needs one.
+        """
         if self._has_ended:
             return
         if self._queued_events is not None:

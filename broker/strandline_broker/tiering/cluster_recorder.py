@@ -213,7 +213,11 @@ class ClusterRecorder:
         )
 
     async def _contents(self, cluster: Cluster) -> Contents:
-        """Collect the state that clients created. Raises Unavailable if the view's AccessRules may be stale."""
+        """Collect the ACLs, quotas, users and topics that clients created, and the broker and group configurations.
+
+        SCRAM credentials are included only if the Cluster opts in. Raises Unavailable if the view's AccessRules may be
+        stale.
+        """
         view = self._view
         former = (self.stored.contents if self.stored else None) or Contents()
         secret = await self._read_secret()

@@ -164,7 +164,7 @@ def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceReques
         partitions: list[ProducePartition] = []
         for _ in range(count - 1):
             index, low, middle, high = _INDEX_AND_LENGTH(frame, pos)
-            if low > 0x7F and middle > 0x7F and high <= 0x7F:  # 16 KB to 2 MB: the usual batch
+            if low > 0x7F and middle > 0x7F and high <= 0x7F:  # a three-byte varint: 16 KB to 2 MB
                 length = low & 0x7F | (middle & 0x7F) << 7 | high << 14
                 pos += 7
             else:

@@ -349,7 +349,8 @@ class FetchHandler:
     ) -> tuple[dict[TopicKey, list[Row]], int, bool]:
         """Return the response rows by topic, their record bytes, and whether the response must be sent immediately.
 
-        Unfinished bucket reads are appended to `reads`. `final` means that the fetch will not wait for them.
+        An error, a redirect or a diverging epoch requires an immediate response. An incremental fetch omits unchanged
+        partitions. Unfinished bucket reads are appended to `reads`. `final` means that the fetch will not wait for them.
         """
         left = min(request.max_bytes, self._max_bytes)
         topics: dict[TopicKey, list[Row]] = {}

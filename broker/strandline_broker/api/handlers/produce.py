@@ -216,7 +216,7 @@ class ProduceHandler:
         self._deferred_tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
-        """Stage one request; `end_of_burst` writes it."""
+        """Stage one request for `end_of_burst` to write. Return HOLD while it must wait for leadership or for its quota."""
         request = decode_produce(frame, header.body_offset, header.api_version)
         acks = request.acks
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000

@@ -52,6 +52,7 @@ def validate(request: ConsumerHeartbeatRequest) -> None:
 
 
 def _problem(request: ConsumerHeartbeatRequest) -> str | None:
+    """Return the reason why a heartbeat is invalid, or None if it is valid."""
     epoch = request.member_epoch
     needs_id = request.api_version >= _CLIENT_GENERATES_ID or epoch > 0 or epoch == LEAVE_EPOCH
     texts = {
