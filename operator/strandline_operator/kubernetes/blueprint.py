@@ -89,6 +89,7 @@ NOT_IN_PODS: Final = frozenset(
         "networkPolicy",
         "storage",
         "bootstrap",
+        "tenants",
     }
 )
 _BY_OPERATOR = "operator"

@@ -149,7 +149,9 @@ def test_scaling_and_what_is_not_in_pods_restart_no_broker_under_another_operato
     _, first = built(cluster(), SETTINGS, {})
     template(first)["spec"]["terminationGracePeriodSeconds"] = 7  # another version would write it otherwise
     second = built(cluster(), NEXT, first)[1]
-    scaled, third = built(cluster(2, replicas=5, config={"retention.ms": "1"}), NEXT, second)
+    scaled, third = built(
+        cluster(2, replicas=5, config={"retention.ms": "1"}, tenants=[{"namespace": "shop"}]), NEXT, second
+    )
     assert third["StatefulSet", "demo-broker"]["spec"]["replicas"] == scaled.replicas == 5
     assert template(third) == template(first)
     assert template(built(cluster(3, replicas=5, flush="Replicated"), NEXT, third)[1]) != template(first)
@@ -168,6 +170,7 @@ def test_nothing_in_a_pod_is_made_from(field: str) -> None:
         "deletionPolicy": "Delete",
         "networkPolicy": {"clients": []},
         "storage": {"size": "99Gi"},
+        "tenants": [{"namespace": "shop"}],
     }
     before, after = (blueprint_of_spec(spec) for spec in ({}, {field: values[field]}))
     assert pod_template(before) == pod_template(after)
