@@ -367,7 +367,7 @@ class FolderSync:
             if (before := self._applied.get(document.key)) is None or before.object != document.object
         }
         marked = [self._with_overrides(document) for document in due.values()]
-        async for document, change in self._write(marked):
+        async for document, change in self._write(marked, content):
             self._applied[document.key] = due.pop(document.key)
             self._namespaces[document.key] = change.namespace
             if change.outcome is not Applied.UNCHANGED:
@@ -376,12 +376,18 @@ class FolderSync:
         self._applied |= present
         return [key[1].rpartition("/")[2] for key in present if key[0] == TOPIC and not self._namespaces[key]]
 
-    async def _write(self, documents: Sequence[Document]) -> AsyncIterator[Planned]:
-        """Apply documents and yield those that were accepted. Raises StoreError."""
+    async def _write(self, documents: Sequence[Document], content: FolderContent) -> AsyncIterator[Planned]:
+        """Apply the changed documents of `content`, and yield those that were accepted. Raises StoreError."""
         if not documents:
             return
-        planner = await ApplyPlanner.read(self._store, documents)
+        # An unchanged Cluster manifest still determines which namespace is the Cluster's own.
+        clusters = [document for document in content.documents if document.key[0] == CLUSTER]
+        planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await _plan_each(planner, documents)
+        if content.problems and not clusters:
+            planned = [
+                (document, change) for document, change in planned if not self._defer(document, change)
+            ]
         for rejection in rejections:
             self._report_once(f"rejected: {rejection}")
         for document, change in planned:
@@ -397,6 +403,14 @@ class FolderSync:
                 self._report_once(f"rejected: {result}")
             else:
                 yield document, result
+
+    def _defer(self, document: Document, change: ObjectChange) -> bool:
+        """Report and return whether a new Topic must wait, because an invalid manifest may make its namespace a tenant."""
+        kind, name = document.key
+        must_wait = kind == TOPIC and "/" in name and change.old is None and not change.namespace
+        if must_wait:
+            self._report_once(f"{_label(document)} waits until the rejected manifests are corrected")
+        return must_wait
 
     def _with_overrides(self, document: Document) -> Document:
         """Return the document with its source annotation and the command line's overrides."""

@@ -239,3 +239,40 @@ def test_pruning_is_retried_after_a_store_error(tmp_path: Path, monkeypatch: pyt
         assert await b.topics() == {}
 
     play(tmp_path / "m", scenario)
+
+
+TENANTS_CLUSTER = (
+    HEAD
+    + "kind: Cluster\nmetadata: {name: prod, namespace: kafka}\nspec: {replicas: %s, tenants: [{namespace: shop}]}\n"
+)
+NAMESPACED_TOPIC = (
+    HEAD
+    + "kind: Topic\nmetadata: {name: %s, namespace: %s}\n"
+    + "spec: {clusterRef: {name: prod, namespace: kafka}, partitions: %d}\n"
+)
+
+
+def test_a_tenants_topic_waits_for_an_invalid_cluster_manifest(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        b.write("platform.yaml", TENANTS_CLUSTER % "many")
+        b.write("shop.yaml", NAMESPACED_TOPIC % ("shop.orders", "shop", 1))
+        await b.look()
+        assert not await b.topics()
+        assert "topic/shop/shop.orders waits" in b.said[-1]
+        b.write("platform.yaml", TENANTS_CLUSTER % 1)
+        await b.look()
+        assert not await b.topics()
+        assert await b.store.in_namespace("shop").get(TOPIC, "shop.orders")
+
+    play(tmp_path / "m", scenario)
+
+
+def test_a_topic_beside_a_cluster_with_tenants_can_be_edited(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        b.write("platform.yaml", TENANTS_CLUSTER % 1)
+        for partitions in (1, 10):
+            b.write("audit.yaml", NAMESPACED_TOPIC % ("audit", "kafka", partitions))
+            await b.look()
+            assert (await b.topics())["audit"]["spec"]["partitions"] == partitions, b.said
+
+    play(tmp_path / "m", scenario)
