@@ -209,6 +209,7 @@ async def test_wildcards_and_rules_outside_the_prefix_are_rejected(site):
     site.user(HOME)
     await site.settle()
     assert all(site.condition(USER, "shop", f"u{n}").startswith("OutsideTenant") for n in range(len(entries)))
+    assert site.condition(USER, "shop", "u1").endswith('use "shop."')
     assert "for Users in a tenant's namespace" in site.condition(USER, HOME, "app")
     assert not site.names(ACCESS_RULES, HOME)
 

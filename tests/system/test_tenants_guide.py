@@ -48,8 +48,18 @@ def test_the_guide_runs(tmp_path):
         for words in ("topic shop.orders", "shop.orders"):
             assert "sharedWith" in run(tmp_path, f"strandline describe {words} -n shop").stdout
 
+        assert (
+            "get topics --namespace shop" in run(tmp_path, "strandline describe topic absent -n shop").stderr
+        )
+        deletion = "strandline topics delete shop.orders --properties .strandline/users/shop_tools.properties"
+        assert "delete its Topic resource" in run(tmp_path, deletion).stderr
+
         outsider = "sed 's/shop/other/g' examples/tenants/shop.yaml"
         assert run(tmp_path, f"{outsider} | strandline apply -f -").returncode == 0
         wait_for(lambda: reasons(data_dir, "other") == {"NamespaceNotAllowed"})
+        status = run(tmp_path, "strandline status").stdout
+        assert ", 2 topics, " in status
+        assert 'tenant shop (prefix "shop."): topics 1 of 10, partitions 1 of 50' in status
+        assert "Topic other/other.orders: NamespaceNotAllowed" in status
         done = run(tmp_path, f"{outsider} | sed 's/, namespace: kafka//' | strandline apply -f -")
         assert "set spec.clusterRef.namespace to default" in done.stderr

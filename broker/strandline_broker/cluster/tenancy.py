@@ -306,9 +306,10 @@ def name_rejection(tenant: Tenant, what: str, name: str) -> str:
     """Reject a name outside the prefix, and suggest the right one."""
     if name.startswith(tenant.prefix):
         return ""
+    suggestion = tenant.prefix if name == tenant.prefix.rstrip("._-") else f"{tenant.prefix}{name}"
     return (
         f'{what} "{name}" must start with "{tenant.prefix}", the prefix of namespace {tenant.namespace}; '
-        f'use "{tenant.prefix}{name}"'
+        f'use "{suggestion}"'
     )
 
 

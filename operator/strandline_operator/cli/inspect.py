@@ -36,6 +36,7 @@ from strandline_broker.cluster.store import NotFound
 from strandline_operator.cli import summary, topic_contents
 from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_operator.cli.namespaces import namespaced_objects
 from strandline_operator.cli.output import (
     WIDE,
     format_table,
@@ -92,13 +93,14 @@ def status(output: str, target: Target) -> None:
             for obj in (await store.list(kind))[0]
             if summary.condition(obj.get("status") or {}, "Ready").get("reason") != Reason.REBALANCING
         ]
+        declared += await namespaced_objects(store)
         found = {
             "running": running,
             "cluster": cluster,
             "brokers": [
                 dict(zip(map(str.lower, summary.BROKER_COLUMNS), row, strict=True)) for row in brokers
             ],
-            "topics": len(topic_objects),
+            "topics": len(topic_objects) + len(summary.declaring_tenants(slices)),
             "withoutTopicObject": summary.without_topic_object(
                 slices, map(summary.topic_name, topic_objects)
             ),
@@ -154,6 +156,8 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
     bucket = summary.bucket_line(shown)
     if bucket:
         click.echo(bucket)
+    for tenant in shown.get("tenants") or ():
+        click.echo(summary.tenant_line(tenant))
     if found["withoutTopicObject"]:
         click.echo(
             f"without a Topic object (re-apply one to manage it): {', '.join(found['withoutTopicObject'])}"

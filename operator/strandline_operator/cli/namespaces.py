@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import click
 
-from strandline_broker.cluster.model import NAMESPACE, is_object_name, new_object
+from strandline_broker.cluster.model import NAMESPACE, TOPIC, USER, Object, is_object_name, new_object
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Operation
 from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
@@ -51,6 +51,17 @@ def store_in(store: SqliteStore, namespace: str) -> SqliteStore:
             f"there is no namespace {namespace}; apply a manifest with that metadata.namespace to a Cluster with tenants"
         )
     return store.in_namespace(namespace)
+
+
+async def namespaced_objects(store: SqliteStore) -> list[Object]:
+    """Return the Topics and Users outside the Cluster's namespace. Raises StoreError."""
+    names = [obj["metadata"]["name"] for obj in (await store.list(NAMESPACE))[0]]
+    return [
+        obj
+        for name in filter(store.has_namespace, names)
+        for kind in (TOPIC, USER)
+        for obj in (await store.in_namespace(name).list(kind))[0]
+    ]
 
 
 async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str] | None = None) -> None:

@@ -28,6 +28,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Conflict, NotFound
+from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_broker.cluster.user_credentials import entries_of, read_credentials
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.namespaces import namespace_option, store_in
@@ -141,7 +142,7 @@ def _get(kind: str) -> click.Command:
         async def show() -> None:
             async with open_store(data_dir) as store:
                 place = store_in(store, namespace)
-                found = {obj["metadata"]["name"]: obj for obj in await _find(place, kind, names)}
+                found = {obj["metadata"]["name"]: obj for obj in await _find(place, kind, names, namespace)}
                 logins = await _logins(place) if kind == USER and not names else set()
             shown = listed(list(found.values()), one=len(names) == 1)
             if print_object(output, shown, (f"{kind.lower()}/{name}" for name in found)):
@@ -169,7 +170,7 @@ def _describe(kind: str) -> click.Command:
         from strandline_operator.cli.inspect import describe_objects, with_store
 
         async def show(store: SqliteStore) -> None:
-            found = await _find(store_in(store, namespace), kind, names)
+            found = await _find(store_in(store, namespace), kind, names, namespace)
             if not found:
                 click.echo(f"there are no {kind} objects", err=True)
             describe_objects([(obj, []) for obj in found], output)
@@ -188,7 +189,7 @@ def _delete(kind: str) -> click.Command:
         async def remove() -> None:
             async with open_store(data_dir) as store:
                 place = store_in(store, namespace)
-                for obj in await _find(place, kind, names):
+                for obj in await _find(place, kind, names, namespace):
                     name = obj["metadata"]["name"]
                     if kind in _DELETION_WARNINGS:
                         click.echo(f"warning: {kind.lower()}/{name}: {_DELETION_WARNINGS[kind]}", err=True)
@@ -201,7 +202,7 @@ def _delete(kind: str) -> click.Command:
     return command
 
 
-async def _find(store: SqliteStore, kind: str, names: Sequence[str]) -> list[Object]:
+async def _find(store: SqliteStore, kind: str, names: Sequence[str], namespace: str) -> list[Object]:
     """Return the objects with these names, or all objects. Raises ClickException if a name is unknown."""
     from strandline_operator.validation.schema import did_you_mean
 
@@ -210,6 +211,8 @@ async def _find(store: SqliteStore, kind: str, names: Sequence[str]) -> list[Obj
     for name in wanted:
         if name not in known:
             advice = f"list them with: strandline get {KINDS[kind].plural}"
+            if namespace != DEFAULT_NAMESPACE:
+                advice += f" --namespace {namespace}"
             raise click.ClickException(f"there is no {kind} {name}{did_you_mean(name, known)}; {advice}")
     return [known[name] for name in wanted or known]
 

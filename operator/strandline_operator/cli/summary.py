@@ -117,7 +117,7 @@ def reason(status: Mapping[str, Any]) -> str:
 def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
     """Yield stand-in Topic objects for the topics that have none."""
     parts = list(slices)
-    tenants = _declaring_tenants(parts)
+    tenants = declaring_tenants(parts)
     for name in sorted({*without_topic_object(parts, topic_names), *tenants}):
         message = f"its Topic is in namespace {tenants[name]}" if name in tenants else RETAINED
         states = [
@@ -285,10 +285,10 @@ def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[s
     """Return the topics that have no Topic object, except internal topics."""
     parts = [slice_ for slice_ in slices if not slice_.deleting]
     served = {slice_.topic_name for slice_ in parts}
-    return sorted(served.difference(topic_names, INTERNAL_TOPICS, _declaring_tenants(parts)))
+    return sorted(served.difference(topic_names, INTERNAL_TOPICS, declaring_tenants(parts)))
 
 
-def _declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
+def declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
     """Return the namespace of each visible topic whose Topic object is a tenant's."""
     heads = (slice_ for slice_ in slices if slice_.slice_index == 0 and not slice_.deleting)
     return {
@@ -340,7 +340,8 @@ def problems(objects: Iterable[Object]) -> list[str]:
     lines = []
     for obj in objects:
         conditions = (obj.get("status") or {}).get("conditions") or ()
-        name = f"{obj['kind']} {topic_name(obj) if obj['kind'] == TOPIC else obj['metadata']['name']}"
+        name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
+        name = f"{obj['kind']} {'/'.join(filter(None, (obj['metadata'].get('namespace'), name)))}"
         found = [c for c in conditions if c["type"] == "Ready" and c["status"] == "False"]
         reported = {c["reason"] for c in found}
         found += [
@@ -355,6 +356,16 @@ def problems(objects: Iterable[Object]) -> list[str]:
             f"{name}: {RESTORED if c['type'] == RESTORED else c['reason']}: {c['message']}" for c in found
         ]
     return lines
+
+
+def tenant_line(tenant: Mapping[str, Any]) -> str:
+    """Summarize an entry of `Cluster.status.tenants`."""
+    limits = tenant.get("limits") or {}
+    usage = (
+        f"{name} {used} of {limits[name]}" if name in limits else f"{name} {used}"
+        for name, used in tenant["usage"].items()
+    )
+    return f'tenant {tenant["namespace"]} (prefix "{tenant["prefix"]}"): {", ".join(usage)}'
 
 
 def bucket_line(status: Mapping[str, Any]) -> str:

@@ -48,6 +48,10 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
 Command = Callable[..., Any]
+_DELETION_ADVICE = (
+    "; if a tenant declares the topic or spec.kafkaAdmin protects it, delete its Topic resource instead. Internal topics "
+    "cannot be deleted"
+)
 _REMOTE_DELETION = (
     "the records will be erased after the Topic's deletionGracePeriod (24h by default), regardless of deletionPolicy "
     "Retain. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on Kubernetes "
@@ -542,7 +546,11 @@ def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> Non
         except NoResponseError:
             raise
         except click.ClickException as error:
-            failures.append(f"topic {name}: {error.message}".replace("describe NAME", f"describe {name}"))
+            # librdkafka sends a version of DeleteTopics whose response has no error message.
+            advice = _DELETION_ADVICE if (done, error.message) == ("deleted", "Policy violation") else ""
+            failures.append(
+                f"topic {name}: {error.message}{advice}".replace("describe NAME", f"describe {name}")
+            )
         else:
             if done is not None:
                 click.echo(f"topic/{name} {done}")

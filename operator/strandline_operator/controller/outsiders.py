@@ -44,8 +44,8 @@ async def reject_outsiders(
             return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
         # The message does not reveal whether the Cluster exists.
         message = (
-            f"namespace {reference[0]} has no Cluster {reference[1]} that takes {kind}s of this one: there, add "
-            f"{namespace} to {fields}"
+            f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef, or add "
+            f"{namespace} to the Cluster's {fields}"
         )
         return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
 

@@ -267,8 +267,8 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
             ready = status["conditions"][0]
             assert ready["reason"] == "NamespaceNotAllowed"
             assert ready["message"] == (
-                f"namespace shop has no Cluster {cluster} that takes Users of this one: there, add apps to "
-                "spec.tenants or spec.allowedNamespaces"
+                f"no Cluster shop/{cluster} accepts Users from this namespace; check spec.clusterRef, or add apps to "
+                "the Cluster's spec.tenants or spec.allowedNamespaces"
             )
         task.cancel()
         await store.close()
