@@ -42,8 +42,8 @@ from strandline_operator.cli.words import files
 from strandline_operator.validation.manifests import (
     MAX_FILE_BYTES,
     Document,
+    FileCache,
     FolderContent,
-    Known,
     combined,
     load_path,
     load_text,
@@ -302,7 +302,7 @@ class FolderSync:
         self._keep_replicas = keep_replicas
         self._config = dict(config or {})
         self._signature: Signature | None = None
-        self._known: Known = {}
+        self._known: FileCache = {}
         self._poll_duration_s = 0.0
         # The last applied version of each object, for detecting changes.
         self._applied: dict[Key, Document] = {}

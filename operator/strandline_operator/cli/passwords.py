@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.cluster.store import Unavailable
-from strandline_operator.controller.user_passwords import Connection, Kept
+from strandline_operator.controller.user_passwords import Connection, StoredPassword
 
 if TYPE_CHECKING:
     from strandline_broker.cluster.model import User
@@ -38,22 +38,24 @@ class FolderPasswords:
         is_foreign = user.meta.namespace not in ("", user.cluster_namespace)
         return self._folder / f"{f'{user.meta.namespace}_' if is_foreign else ''}{user.name}{_SUFFIX}"
 
-    async def look(self, user: User) -> Kept | None:
-        """See `Passwords.look`."""
+    async def metadata_of(self, user: User) -> StoredPassword | None:
+        """See `Passwords.metadata_of`."""
         found = self._read(user)
-        return Kept(found["version"], found["settings"]) if found else None
+        return StoredPassword(found["version"], found["settings"]) if found else None
 
     async def read(self, user: User) -> str:
         """See `Passwords.read`."""
         return str(self._read(user).get("password", ""))
 
-    async def write(self, user: User, values: Mapping[str, str], settings: str, old: Kept | None) -> Kept:
+    async def write(
+        self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
+    ) -> StoredPassword:
         """See `Passwords.write`."""
         del old  # There is only one writer.
         version = os.urandom(8).hex()
         known = {"user": user.uid, "version": version, "settings": settings, "password": values["password"]}
         self._replace(self._file(user), f"# {json.dumps(known)}\n{values['client.properties']}")
-        return Kept(version, settings)
+        return StoredPassword(version, settings)
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
         """See `Passwords.ca_certificate`. Local listeners have no Secret."""

@@ -38,11 +38,11 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
         if (factor := declared.get(sets.topic_name)) and factor < current_replicas(sets)
     }
     brokers = tuple(BrokerIdentity(broker_id, 0, "") for broker_id in sorted(remaining))
-    wish = planner.Wish(
+    objective = planner.Objective(
         brokers, brokers_with_replicas(served) - remaining, new.cordoned & remaining, spread=False
     )
     slices = (slice_ for sets in served for slice_ in sets.slices)
-    return "; ".join(planner.plan(slices, wish, factors=lowered).refusals)
+    return "; ".join(planner.plan(slices, objective, factors=lowered).rejections)
 
 
 def scale_down_warning(world: World, new: Cluster) -> str:

@@ -69,9 +69,9 @@ class Reason(StrEnum):
 class Problem:
     """Something to report in an object's conditions. By default the object is not ready and is reconciling.
 
-    `stalled`: a user must act. `ready`: the object is ready regardless. `note`: it is ready and not reconciling either.
-    `own_condition`: the problem also gets a condition of its own type. `told`: the message of `Ready` mentions it even if
-    the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running.
+    `stalled` means that a user must act. With `ready` the object stays ready, and with `note` it is not reconciling either.
+    `own_condition` adds a condition of the problem's type. `shown_in_ready` adds the problem to the message of `Ready` even
+    if the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running.
     """
 
     reason: Reason
@@ -80,7 +80,7 @@ class Problem:
     ready: bool = False
     note: bool = False
     own_condition: bool = True
-    told: bool = False
+    shown_in_ready: bool = False
     broker: int | None = None
 
 
@@ -168,7 +168,7 @@ def conditions(
     ready_reason: str = first.reason if first else Reason.READY
     if first is not None:
         ready_message = first.message
-    elif concerns := [*concerns, *(t for t in found if t.told)]:
+    elif concerns := [*concerns, *(t for t in found if t.shown_in_ready)]:
         ready_reason, ready_message = concerns[0].reason, f"{ready_message}; but {concerns[0].message}"
     wanted = [Finding("Ready", ready_reason, ready_message, first is None)]
     for kind, cause, idle in (

@@ -301,7 +301,7 @@ def _decide_state(world: World) -> list[Action]:
 def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
     """Return a problem for the first of these writes that the store rejected on the last attempt."""
     for action in actions:
-        response = world.refused.get((action.kind, action.name))
+        response = world.rejected_writes.get((action.kind, action.name))
         if response is not None:
             return [rejection(f"{action.kind} {action.name}", response)]
     return []
@@ -330,8 +330,8 @@ def _decide_cluster_status(
     tally = decision.cache.tally
     if world.cluster is None:
         return
-    refusals = _rejections(world, (*decision.actions, *decision.later))
-    problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *refusals]
+    rejections = _rejections(world, (*decision.actions, *decision.later))
+    problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *rejections]
     status = cluster_status(world, tally, [*problems, *tenants.cluster_problems(world)])
     if world.tenancy.tenants:
         status["tenants"] = tenants.tenant_statuses(world)
@@ -339,8 +339,8 @@ def _decide_cluster_status(
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1
         status["partitions"] -= sets.partition_count
-    if internal.made:
-        status[STATUS_KEY] = dict(internal.made)
+    if internal.partition_counts:
+        status[STATUS_KEY] = dict(internal.partition_counts)
     slices = (part for sets in world.sets for part in sets.slices)
     if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
         status["flush"] = flush.to_object()

@@ -113,7 +113,7 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
     waiting = []
     for sets in examined:
         for slice_ in sets.slices:
-            if (PARTITION_SET, slice_.name) in world.refused:
+            if (PARTITION_SET, slice_.name) in world.rejected_writes:
                 continue
             affected = [state for state, _ in slice_.groups if not _needs_no_election(live, state)]
             if affected:

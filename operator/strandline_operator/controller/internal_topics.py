@@ -32,11 +32,11 @@ STATUS_KEY = "internalTopics"
 
 @dataclass(slots=True)
 class InternalOutcome:
-    """The writes, the problems, the partition counts by name (`made`), and the target replication factors by id."""
+    """The writes, the problems, the partition counts by name, and the target replication factors by id."""
 
     actions: list[Action] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
-    made: dict[str, int] = field(default_factory=dict)
+    partition_counts: dict[str, int] = field(default_factory=dict)
     factors: dict[UUID, int] = field(default_factory=dict)
 
 
@@ -47,7 +47,7 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         return InternalOutcome()
     recorded = cluster.status.get(STATUS_KEY) or {}
     outcome = InternalOutcome(
-        made={name: int(recorded[name]) for name in recorded if name in INTERNAL_TOPICS}
+        partition_counts={name: int(recorded[name]) for name in recorded if name in INTERNAL_TOPICS}
     )
     try:
         own = {name: text for name, text in cluster.config.items() if name in CLUSTER_SETTINGS}
@@ -63,13 +63,13 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
 
 
 def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome) -> None:
-    sets, recorded = world.live_sets(wanted.name), outcome.made.get(wanted.name, 0)
+    sets, recorded = world.live_sets(wanted.name), outcome.partition_counts.get(wanted.name, 0)
     present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
     stored = sets.partition_count if sets is not None else 0
     if stored < recorded:
         outcome.problems.append(_lost(wanted.name, recorded, stored))
     elif sets is not None and (0 in present or recorded):
-        outcome.made[wanted.name] = stored
+        outcome.partition_counts[wanted.name] = stored
         outcome.actions += _reconfigure(sets, wanted)
         outcome.factors |= _factors(world, sets, wanted)
     elif world.settled and len(world.usable) >= wanted.replication_factor:
@@ -81,8 +81,8 @@ def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UU
     factor = wanted.replication_factor
     if not world.settled or len(world.usable) < factor:
         return {}
-    there = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
-    return {sets.topic_id: factor} if min(there) < factor >= max(there) else {}
+    factors = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
+    return {sets.topic_id: factor} if min(factors) < factor >= max(factors) else {}
 
 
 def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
@@ -111,11 +111,11 @@ def _create(
     return tuple(actions)
 
 
-def _lost(name: str, recorded: int, there: int) -> Problem:
+def _lost(name: str, recorded: int, stored: int) -> Problem:
     users = "transactions" if name == TRANSACTION_STATE else "consumer groups"
     return Problem(
         Reason.PARTITIONS_LOST,
-        f"{recorded - there} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
+        f"{recorded - stored} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
         f"Restore the PartitionSet objects from a backup; until then {users} cannot be served",
         stalled=True,
     )

@@ -388,7 +388,7 @@ class Controller:
         if self._monotonic() >= self._checked_at + self._check_interval_s:
             self._checked_at = self._monotonic()
             sets = group_sets(self.view.partition_sets(), self._grace_periods_ms)
-            whole = dataclasses.replace(world, topics=self.topic_objects(), sets=sets, kept=None)
+            whole = dataclasses.replace(world, topics=self.topic_objects(), sets=sets, shared_inventory=None)
             if (full := decide(whole)) != decision:
                 message = "using a full decision, because the incremental one differs; please report this: %s, not %s"
                 logger.error(message, _summary(decision), _summary(full))
@@ -452,7 +452,7 @@ class Controller:
             cluster=cluster,
             topics=self._inventory.topics,
             sets=self._inventory.sets,
-            kept=self._inventory,
+            shared_inventory=self._inventory,
             namespaces=self._tenants.labels(),
             listed_tenants=self._tenants.listed,
             state=self.view.state,
@@ -468,7 +468,7 @@ class Controller:
             gathered=is_complete or not self._queue.is_delayed(_GATHERING),
             awaited=frozenset(leases.keys() - self._ever_live if is_starting else ()),
             returning=PREFERRED_BATCH_SIZE if self._preferred_leaders_wait_s() == 0.0 else 0,
-            refused=dict(self._writer.rejections),
+            rejected_writes=dict(self._writer.rejections),
             tiers=self._tiers,
             tier_problems=self._tier_problems,
             room=self._room,

@@ -7,7 +7,7 @@
 4. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
 
 Each step chooses the emptiest broker that has space and shares a machine or rack with the fewest other replicas. Without
-`Wish.spread`, only step 1 runs, and step 4 for the partitions that it moved.
+`Objective.spread`, only step 1 runs, and step 4 for the partitions that it moved.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ NO_SIZES: Final = Sizes({}, {}, {}, {})
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class Objective:
     """The goal of a plan.
 
     `brokers` are alive and not leaving, and may hold replicas. The `cordoned` ones get no new replicas, and `emptied`
@@ -95,7 +95,7 @@ class Wish:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The moves, most urgent first, and their cost. If there are `refusals` (messages for users), nothing may move.
+    """The moves, most urgent first, and their cost. If there are `rejections` (messages for users), nothing may move.
 
     `later` counts the moves left for the next plan. `to_copy` and `in_bucket` are bytes of the new replicas, and
     `move_bytes` is each move's part of `to_copy`. A `spread` is the largest deviation of a broker from the average, in
@@ -107,7 +107,7 @@ class Plan:
     in_bucket: int
     spread_before: int
     spread_after: int
-    refusals: tuple[str, ...]
+    rejections: tuple[str, ...]
     shared_nodes: int
     remark: str
     later: int = 0
@@ -116,51 +116,56 @@ class Plan:
 
 def plan(
     partition_sets: Iterable[PartitionSet],
-    wish: Wish,
+    objective: Objective,
     sizes: Sizes = NO_SIZES,
     factors: Mapping[UUID, int] | None = None,
 ) -> Plan:
-    """Return the moves that fulfil a wish.
+    """Return the moves that meet an objective.
 
     `factors` holds pending changes of the replication factor by topic id. The controller applies them first, so the plan
     starts from their result. Deleted topics do not move. A running reassignment keeps its target unless that includes an
     emptied broker.
     """
-    draft = _Draft(partition_sets, wish, sizes)
+    draft = _Draft(partition_sets, objective, sizes)
     spread_before = draft.spread()
     draft.change_factors(factors or {})
     draft.empty()
-    if refusals := tuple(draft.refusals()):
+    if rejections := tuple(draft.rejections()):
         draft.return_to({})
         remark = "0 moves: it cannot be done"
-        return Plan((), 0, 0, spread_before, spread_before, refusals, draft.shared_nodes(), remark)
-    if wish.spread:
+        return Plan((), 0, 0, spread_before, spread_before, rejections, draft.shared_nodes(), remark)
+    if objective.spread:
         draft.separate()
         draft.even_out()
     later = draft.cut()
-    draft.order(among_all=wish.spread and not later)
-    added = [(one, len(set(one.after).difference(one.before, one.in_sync))) for one in draft.moved]
-    move_bytes = tuple(one.copied * count for one, count in added)
+    draft.order(among_all=objective.spread and not later)
+    added = [
+        (partition, len(set(partition.after).difference(partition.before, partition.in_sync)))
+        for partition in draft.moved
+    ]
+    move_bytes = tuple(partition.copied * count for partition, count in added)
     return Plan(
-        moves=tuple(one.move() for one in draft.moved),
+        moves=tuple(partition.move() for partition in draft.moved),
         to_copy=sum(move_bytes),
-        in_bucket=sum(one.tiered * count for one, count in added),
+        in_bucket=sum(partition.tiered * count for partition, count in added),
         spread_before=spread_before,
         spread_after=draft.spread(),
-        refusals=(),
+        rejections=(),
         shared_nodes=draft.shared_nodes(),
-        remark=_remark(wish, len(draft.moved), later, spread_before, draft.spread()),
+        remark=_remark(objective, len(draft.moved), later, spread_before, draft.spread()),
         later=later,
         move_bytes=move_bytes,
     )
 
 
-def _remark(wish: Wish, moves: int, later: int, before: int, after: int) -> str:
+def _remark(objective: Objective, moves: int, later: int, before: int, after: int) -> str:
     if later:
         return f"the first {moves} of {moves + later} moves; the next plan has more of them"
-    if not wish.spread:
+    if not objective.spread:
         return (
-            plural(moves, "move") if moves else f"0 moves: nothing is on {name_brokers(sorted(wish.emptied))}"
+            plural(moves, "move")
+            if moves
+            else f"0 moves: nothing is on {name_brokers(sorted(objective.emptied))}"
         )
     if moves:
         return f"{plural(moves, 'move')}; imbalance is {before} % before and {after} % after them"
@@ -192,20 +197,20 @@ class _Partition:
 class _Draft:
     """The placement of all replicas while a plan is computed, and the resulting load of each broker."""
 
-    def __init__(self, partition_sets: Iterable[PartitionSet], wish: Wish, sizes: Sizes) -> None:
-        self._wish = wish
-        self._emptied = wish.emptied
-        self._brokers = tuple(sorted(b for b in wish.brokers if b.broker_id not in wish.emptied))
+    def __init__(self, partition_sets: Iterable[PartitionSet], objective: Objective, sizes: Sizes) -> None:
+        self._objective = objective
+        self._emptied = objective.emptied
+        self._brokers = tuple(sorted(b for b in objective.brokers if b.broker_id not in objective.emptied))
         self._remaining = tuple(broker.broker_id for broker in self._brokers)
-        self._takers = tuple(b for b in self._remaining if b not in wish.cordoned)
-        self._domains = Domains(wish.brokers)
+        self._targets = tuple(b for b in self._remaining if b not in objective.cordoned)
+        self._domains = Domains(objective.brokers)
         self._room: dict[int, float] = {b: sizes.free.get(b, math.inf) for b in self._remaining}
         self._load = Load()
         self._stored: Counter[int] = Counter()
         self._held: Counter[tuple[int, str]] = Counter()
-        self._partitions = list(_read(partition_sets, sizes))
-        for one in self._partitions:
-            self._count(one, 1)
+        self._partitions = list(_read_partitions(partition_sets, sizes))
+        for partition in self._partitions:
+            self._count(partition, 1)
         # The weights of a byte and of a replica in a broker's fullness, which averages 2.
         count = max(1, len(self._remaining))
         self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
@@ -224,56 +229,64 @@ class _Draft:
             average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
             for broker_id in self._remaining:
                 off = (loads[broker_id] - average) / max(average, least)
-                if off > 0 or broker_id in self._takers:
+                if off > 0 or broker_id in self._targets:
                     furthest = max(furthest, abs(off))
         return round(100 * furthest)
 
     def shared_nodes(self) -> int:
         """Return how many partitions have two replicas on one machine."""
         node = self._domains.node
-        return sum(len({node(b) for b in one.after}) < len(one.after) for one in self._partitions)
+        return sum(
+            len({node(b) for b in partition.after}) < len(partition.after) for partition in self._partitions
+        )
 
     def change_factors(self, factors: Mapping[UUID, int]) -> None:
         """Give partitions the replicas that their topic's new replication factor will give them."""
-        takers = [broker for broker in self._brokers if broker.broker_id in self._takers]
-        for one in self._partitions:
-            factor = factors.get(one.topic_id, len(one.after))
-            if one.topic in INTERNAL_TOPICS:
-                factor = min(factor, max(len(one.after), len(takers)))
-            if factor in (len(one.after), one.overrides_factor):
+        targets = [broker for broker in self._brokers if broker.broker_id in self._targets]
+        for partition in self._partitions:
+            factor = factors.get(partition.topic_id, len(partition.after))
+            if partition.topic in INTERNAL_TOPICS:
+                factor = min(factor, max(len(partition.after), len(targets)))
+            if factor in (len(partition.after), partition.overrides_factor):
                 continue
-            one.free = False
+            partition.free = False
             if factor > len(self._remaining):
-                self._excessive[one.topic] = factor
+                self._excessive[partition.topic] = factor
                 continue
             try:
-                after = with_factor(one.after, factor, takers, in_sync=one.in_sync, load=self._load)
+                after = with_factor(
+                    partition.after, factor, targets, in_sync=partition.in_sync, load=self._load
+                )
             except NotEnoughBrokers:
                 continue  # Cordoned brokers accept no replicas, which the Topic's status reports.
-            self._put(one, after)
+            self._put(partition, after)
 
     def empty(self) -> None:
         """Move all replicas off the emptied brokers, the largest first, because they are the hardest to fit."""
-        leaving = [one for one in self._partitions if not self._emptied.isdisjoint(one.after)]
-        for one in sorted(leaving, key=lambda p: (-p.stored, p.topic, p.number)):
-            for source in [b for b in one.after if b in self._emptied]:
-                staying = [b for b in one.after if b not in self._emptied]
-                takers = [b for b in self._takers if b not in staying]
-                if takers:
-                    taker = self._best(one, takers, staying)
-                    self._move(one, source, taker, f"broker {source} is emptied")
-                elif one.topic in INTERNAL_TOPICS and staying:
-                    self._put(one, tuple(b for b in one.after if b != source))
-                    self._note(one, f"broker {source} is emptied")
+        leaving = [
+            partition for partition in self._partitions if not self._emptied.isdisjoint(partition.after)
+        ]
+        for partition in sorted(leaving, key=lambda p: (-p.stored, p.topic, p.number)):
+            for source in [b for b in partition.after if b in self._emptied]:
+                staying = [b for b in partition.after if b not in self._emptied]
+                targets = [b for b in self._targets if b not in staying]
+                if targets:
+                    target = self._best(partition, targets, staying)
+                    self._move(partition, source, target, f"broker {source} is emptied")
+                elif partition.topic in INTERNAL_TOPICS and staying:
+                    self._put(partition, tuple(b for b in partition.after if b != source))
+                    self._record_move(partition, f"broker {source} is emptied")
                 else:
-                    self._unplaceable.setdefault(one.topic, one)
+                    self._unplaceable.setdefault(partition.topic, partition)
 
-    def refusals(self) -> Iterator[str]:
+    def rejections(self) -> Iterator[str]:
         """Yield why brokers cannot be emptied: too few brokers remain for a topic, or they lack space."""
         if not self._emptied:
             return
         count = len(self._remaining)
-        wanted = {topic: len(one.after) for topic, one in self._unplaceable.items()} | self._excessive
+        wanted = {
+            topic: len(partition.after) for topic, partition in self._unplaceable.items()
+        } | self._excessive
         named = sorted(wanted)
         for topic in named[:_NAMED]:
             if wanted[topic] > count:
@@ -283,7 +296,7 @@ class _Draft:
                     "keep more brokers"
                 )
             else:
-                cordoned = name_brokers(b for b in self._remaining if b not in self._takers)
+                cordoned = name_brokers(b for b in self._remaining if b not in self._targets)
                 yield (
                     f"topic {topic} has a replica that no broker may take while {cordoned} take no new ones: remove them "
                     "from spec.cordonedBrokers, or keep more brokers"
@@ -302,22 +315,22 @@ class _Draft:
         """Move replicas that needlessly share a machine or a rack."""
         nodes = len({self._domains.node(b) for b in self._remaining})
         racks = len({self._domains.rack(b) for b in self._remaining})
-        for one in self._partitions:
-            if not one.free or not self._is_crowded(one.after, nodes, racks):
+        for partition in self._partitions:
+            if not partition.free or not self._is_crowded(partition.after, nodes, racks):
                 continue
-            for source in sorted(one.after, key=self._fullness, reverse=True):
-                others = [b for b in one.after if b != source]
+            for source in sorted(partition.after, key=self._fullness, reverse=True):
+                others = [b for b in partition.after if b != source]
                 sharing = self._domains.sharing(others)
-                takers = [b for b in self._takers if b not in others and self._room[b] >= one.stored]
-                taker = self._best(one, takers, others) if takers else source
-                if sharing(taker) < sharing(source):
+                targets = [b for b in self._targets if b not in others and self._room[b] >= partition.stored]
+                target = self._best(partition, targets, others) if targets else source
+                if sharing(target) < sharing(source):
                     on_node = sharing(source)[0] > 0
                     where = (
                         f"machine {self._domains.node(source)}"
                         if on_node
                         else f"rack {self._domains.rack(source)}"
                     )
-                    self._move(one, source, taker, f"two copies on {where}")
+                    self._move(partition, source, target, f"two copies on {where}")
 
     def _is_crowded(self, replicas: Sequence[int], nodes: int, racks: int) -> bool:
         """Return whether the replicas could be spread better over this many machines and racks."""
@@ -337,12 +350,12 @@ class _Draft:
             sum(self._stored[b] for b in self._remaining) * self._per_byte / count,
             sum(self._load.replicas[b] for b in self._remaining) * self._per_replica / count,
         )
-        of_topic = Counter(one.topic for one in self._partitions for _ in one.after)
+        of_topic = Counter(partition.topic for partition in self._partitions for _ in partition.after)
         self._share = {topic: replicas / count for topic, replicas in of_topic.items()}
         # Partitions that are mostly in the bucket come first. The rest are not sorted by size, so that large and small ones
         # move alike and bytes and counts are balanced together.
         order = sorted(
-            (one for one in self._partitions if one.free),
+            (partition for partition in self._partitions if partition.free),
             key=lambda p: (2 * p.copied > p.stored, p.topic, p.number),
         )
         for stage in _STAGES:
@@ -355,45 +368,47 @@ class _Draft:
     def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
         """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
         held = defaultdict(list)
-        for one in order:
-            for broker_id in one.after:
-                held[broker_id].append(one)
+        for partition in order:
+            for broker_id in partition.after:
+                held[broker_id].append(partition)
         moved = False
         for source in sorted(self._remaining, key=self._fullness, reverse=True):
-            if max(self._off(source)) <= 0:
+            if max(self._deviation(source)) <= 0:
                 continue
-            takers = sorted((b for b in self._takers if min(self._off(b)) < 0), key=self._fullness)
-            for one in held[source]:
-                taker = self._taker(one, source, takers, stage)
-                if taker is not None:
-                    self._move(one, source, taker, "spread")
-                    takers.sort(key=self._fullness)
+            targets = sorted((b for b in self._targets if min(self._deviation(b)) < 0), key=self._fullness)
+            for partition in held[source]:
+                target = self._choose_target(partition, source, targets, stage)
+                if target is not None:
+                    self._move(partition, source, target, "spread")
+                    targets.sort(key=self._fullness)
                     moved = True
         return moved
 
-    def _taker(self, one: _Partition, source: int, takers: Sequence[int], stage: _Stage) -> int | None:
-        """Return the first of `takers` that can hold the replica and meets the stage's requirements."""
-        share = self._share[one.topic]
-        if self._held[source, one.topic] - share <= stage.off_share:
+    def _choose_target(
+        self, partition: _Partition, source: int, targets: Sequence[int], stage: _Stage
+    ) -> int | None:
+        """Return the first of `targets` that can hold the replica and meets the stage's requirements."""
+        share = self._share[partition.topic]
+        if self._held[source, partition.topic] - share <= stage.off_share:
             return None
-        bytes_, replica = one.stored * self._per_byte, self._per_replica
+        bytes_, replica = partition.stored * self._per_byte, self._per_replica
         least = max(_EPSILON, stage.worth * (bytes_ + replica))
         gain = self._gain(source, -bytes_, -replica)
         if gain + bytes_ + replica < least:
             return None
-        sharing = self._domains.sharing([b for b in one.after if b != source])
-        for taker in takers:
+        sharing = self._domains.sharing([b for b in partition.after if b != source])
+        for target in targets:
             if (
-                taker not in one.after
-                and share - self._held[taker, one.topic] > stage.off_share
-                and self._room[taker] >= one.stored
-                and gain + self._gain(taker, bytes_, replica) >= least
-                and sharing(taker) <= sharing(source)
+                target not in partition.after
+                and share - self._held[target, partition.topic] > stage.off_share
+                and self._room[target] >= partition.stored
+                and gain + self._gain(target, bytes_, replica) >= least
+                and sharing(target) <= sharing(source)
             ):
-                return taker
+                return target
         return None
 
-    def _off(self, broker_id: int) -> tuple[float, float]:
+    def _deviation(self, broker_id: int) -> tuple[float, float]:
         """Return how far a broker is above the average in bytes and in replicas, as fractions of the average."""
         return (
             self._stored[broker_id] * self._per_byte - self._average[0],
@@ -402,7 +417,7 @@ class _Draft:
 
     def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
         """Return how much closer to the average this change brings a broker."""
-        off_bytes, off_replicas = self._off(broker_id)
+        off_bytes, off_replicas = self._deviation(broker_id)
         return abs(off_bytes) - abs(off_bytes + bytes_) + abs(off_replicas) - abs(off_replicas + replicas)
 
     def order(self, *, among_all: bool) -> None:
@@ -411,11 +426,11 @@ class _Draft:
         With `among_all`, other partitions are reordered too if anything moves or the leaders are clearly unbalanced.
         """
         led: dict[str, Counter[int]] = defaultdict(Counter)
-        for one in self._partitions:
-            led[one.topic][one.after[0]] += 1
+        for partition in self._partitions:
+            led[partition.topic][partition.after[0]] += 1
         moved: dict[str, list[_Partition]] = defaultdict(list)
-        for one in self.moved:
-            moved[one.topic].append(one)
+        for partition in self.moved:
+            moved[partition.topic].append(partition)
         for topic, partitions in moved.items():
             self._order(partitions, led[topic], MOVES_MAX)
         self._order(self.moved, self._load.leaders, MOVES_MAX)
@@ -423,18 +438,18 @@ class _Draft:
         average = sum(leaders) / max(1, len(leaders))
         off = max((abs(count - average) for count in leaders), default=0)
         if among_all and (self.moved or off > max(1, average * LIMIT_PERCENT / 100)):
-            others = [one for one in self._partitions if one.free]
+            others = [partition for partition in self._partitions if partition.free]
             self._order(others, self._load.leaders, MOVES_MAX - len(self.moved))
         self._forget_returned()
         self._order_followers()
 
     def _order_followers(self) -> None:
         """Spread the successors of each leader, among the partitions that move anyway."""
-        for one in self.moved:
-            self._load.count(one.after, -1)
-        for one in self.moved:
-            one.after = with_successor(one.after, self._load.successions)
-            self._load.count(one.after)
+        for partition in self.moved:
+            self._load.count(partition.after, -1)
+        for partition in self.moved:
+            partition.after = with_successor(partition.after, self._load.successions)
+            self._load.count(partition.after)
 
     def cut(self) -> int:
         """Undo the moves beyond `MOVES_MAX`, and return their number.
@@ -450,70 +465,76 @@ class _Draft:
 
     def return_to(self, places: Mapping[_Partition, tuple[tuple[int, ...], str]]) -> None:
         """Undo all moves, then apply these replicas and reasons."""
-        for one in self.moved:
-            self._put(one, one.before)
-            one.reason = ""
-        for one, (replicas, reason) in places.items():
-            self._put(one, replicas)
-            one.reason = reason
+        for partition in self.moved:
+            self._put(partition, partition.before)
+            partition.reason = ""
+        for partition, (replicas, reason) in places.items():
+            self._put(partition, replicas)
+            partition.reason = reason
         self.moved = list(places)
 
     def _forget_returned(self) -> None:
         """Drop the moves of partitions that ended on their original brokers."""
-        for one in self.moved:
-            if set(one.after) == set(one.before):
-                if one.after[0] == one.before[0]:
-                    self._put(one, one.before)
-                one.reason = _ORDER if one.after[0] != one.before[0] else ""
-        self.moved = [one for one in self.moved if one.reason]
+        for partition in self.moved:
+            if set(partition.after) == set(partition.before):
+                if partition.after[0] == partition.before[0]:
+                    self._put(partition, partition.before)
+                partition.reason = _ORDER if partition.after[0] != partition.before[0] else ""
+        self.moved = [partition for partition in self.moved if partition.reason]
 
     def _order(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
-        placements = [one.after for one in partitions]
+        placements = [partition.after for partition in partitions]
         balance_leaders(placements, leaders.copy(), most=most)
-        for one, replicas in zip(partitions, placements, strict=True):
-            if replicas[0] != one.after[0]:
-                self._put(one, replicas)
-                self._note(one, _ORDER)
+        for partition, replicas in zip(partitions, placements, strict=True):
+            if replicas[0] != partition.after[0]:
+                self._put(partition, replicas)
+                self._record_move(partition, _ORDER)
 
-    def _best(self, one: _Partition, takers: Iterable[int], others: Iterable[int]) -> int:
+    def _best(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
         """Return the best broker for a replica, by free space, separation, being in sync already, and load."""
         sharing, room = self._domains.sharing(others), self._room
         return min(
-            takers, key=lambda b: (room[b] < one.stored, sharing(b), b not in one.in_sync, self._fullness(b))
+            targets,
+            key=lambda b: (
+                room[b] < partition.stored,
+                sharing(b),
+                b not in partition.in_sync,
+                self._fullness(b),
+            ),
         )
 
     def _fullness(self, broker_id: int) -> float:
         return self._stored[broker_id] * self._per_byte + self._load.replicas[broker_id] * self._per_replica
 
-    def _move(self, one: _Partition, source: int, taker: int, reason: str) -> None:
+    def _move(self, partition: _Partition, source: int, target: int, reason: str) -> None:
         # The new replica comes last, so that a broker that already has the records leads.
-        self._put(one, (*(b for b in one.after if b != source), taker))
-        if taker in self._room:
-            self._room[taker] -= one.stored
-        self._note(one, reason)
+        self._put(partition, (*(b for b in partition.after if b != source), target))
+        if target in self._room:
+            self._room[target] -= partition.stored
+        self._record_move(partition, reason)
 
-    def _note(self, one: _Partition, reason: str) -> None:
-        if not one.reason:
+    def _record_move(self, partition: _Partition, reason: str) -> None:
+        if not partition.reason:
             if len(self.moved) == MOVES_MAX and not self._first:
                 self._forget_returned()
             if len(self.moved) == MOVES_MAX and not self._first:
                 self._first = {moved: (moved.after, moved.reason) for moved in self.moved}
-            one.reason = reason
-            self.moved.append(one)
+            partition.reason = reason
+            self.moved.append(partition)
 
-    def _put(self, one: _Partition, replicas: tuple[int, ...]) -> None:
-        self._count(one, -1)
-        one.after = replicas
-        self._count(one, 1)
+    def _put(self, partition: _Partition, replicas: tuple[int, ...]) -> None:
+        self._count(partition, -1)
+        partition.after = replicas
+        self._count(partition, 1)
 
-    def _count(self, one: _Partition, sign: int) -> None:
-        self._load.count(one.after, sign)
-        for broker_id in one.after:
-            self._stored[broker_id] += sign * one.stored
-            self._held[broker_id, one.topic] += sign
+    def _count(self, partition: _Partition, sign: int) -> None:
+        self._load.count(partition.after, sign)
+        for broker_id in partition.after:
+            self._stored[broker_id] += sign * partition.stored
+            self._held[broker_id, partition.topic] += sign
 
 
-def _read(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Partition]:
+def _read_partitions(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Partition]:
     """Yield the partitions of visible topics in a deterministic order. An unknown size counts as the average."""
     typical = sum(sizes.stored.values()) // max(1, len(sizes.stored))
     for slice_ in sorted(partition_sets, key=lambda s: (s.topic_name, s.slice_index, s.name)):

@@ -92,57 +92,71 @@ class Rebalances:
         self._world = world
         self._intent = intent
         self._decision = decision
-        self._all = sorted(world.rebalances or (), key=lambda one: (one.meta.creation_timestamp, one.name))
+        self._all = sorted(
+            world.rebalances or (), key=lambda rebalance: (rebalance.meta.creation_timestamp, rebalance.name)
+        )
 
     def decide(self) -> Rebalance | None:
         """Return the running Rebalance, if there is one."""
         current = None
-        open_ones = [one for one in self._all if not one.ended and one.meta.deletion_timestamp is None]
-        for one in sorted(open_ones, key=lambda one: not self._is_intended(one)):
+        unfinished = [
+            rebalance
+            for rebalance in self._all
+            if not rebalance.ended and rebalance.meta.deletion_timestamp is None
+        ]
+        for rebalance in sorted(unfinished, key=lambda rebalance: not self._is_intended(rebalance)):
             try:
-                current = self._reconcile(one, current)
+                current = self._reconcile(rebalance, current)
             except Exception as error:
-                logger.exception("cannot reconcile Rebalance %s", one.name)
-                self._decision.statuses += _failure_writes(one, error, self._world.now_ms)
-        for one in self._all:
+                logger.exception("cannot reconcile Rebalance %s", rebalance.name)
+                self._decision.statuses += _failure_writes(rebalance, error, self._world.now_ms)
+        for rebalance in self._all:
             # `kubectl wait` ignores the conditions of an earlier generation.
-            if one.ended and one.status.get("observedGeneration", one.meta.generation) != one.meta.generation:
-                self._report(one)
-        if self._intent is not None and not any(map(self._is_intended, open_ones)):
+            if (
+                rebalance.ended
+                and rebalance.status.get("observedGeneration", rebalance.meta.generation)
+                != rebalance.meta.generation
+            ):
+                self._report(rebalance)
+        if self._intent is not None and not any(map(self._is_intended, unfinished)):
             self._create(self._intent)
         return current
 
-    def _reconcile(self, one: Rebalance, current: Rebalance | None) -> Rebalance | None:
+    def _reconcile(self, rebalance: Rebalance, current: Rebalance | None) -> Rebalance | None:
         """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
-        if _is_automatic(one) and one.leaving and not self._has_current_brokers(one):
-            self._end(one, "Cancelled", "the set of brokers to empty has changed")
-        elif one.mode is RebalanceMode.CANCEL and not (self._is_intended(one) and one.leaving):
-            self._cancel(one)
-        elif one.plan is None:
+        if _is_automatic(rebalance) and rebalance.leaving and not self._has_current_brokers(rebalance):
+            self._end(rebalance, "Cancelled", "the set of brokers to empty has changed")
+        elif rebalance.mode is RebalanceMode.CANCEL and not (
+            self._is_intended(rebalance) and rebalance.leaving
+        ):
+            self._cancel(rebalance)
+        elif rebalance.plan is None:
             if self._decision.unplanned is None and self._world.settled:
-                self._decision.unplanned = one
-            return one if self._is_intended(one) else current
-        elif one.mode is not RebalanceMode.DRY_RUN:
+                self._decision.unplanned = rebalance
+            return rebalance if self._is_intended(rebalance) else current
+        elif rebalance.mode is not RebalanceMode.DRY_RUN:
             if current is None:
-                self._carry_out(one)
-                return one
-            self._report(one, phase="Planned", message=f"waits until {current.name} is done")
+                self._execute(rebalance)
+                return rebalance
+            self._report(rebalance, phase="Planned", message=f"waits until {current.name} is done")
         return current
 
-    def _is_intended(self, one: Rebalance) -> bool:
-        if self._intent is None or not _is_automatic(one):
+    def _is_intended(self, rebalance: Rebalance) -> bool:
+        if self._intent is None or not _is_automatic(rebalance):
             return False
-        return self._has_current_brokers(one) if self._intent else not one.leaving
+        return self._has_current_brokers(rebalance) if self._intent else not rebalance.leaving
 
-    def _has_current_brokers(self, one: Rebalance) -> bool:
+    def _has_current_brokers(self, rebalance: Rebalance) -> bool:
         """Return whether a Rebalance covers all brokers to empty, and none that is wanted again. Some may be gone."""
         assert self._world.cluster is not None
-        done = one.leaving - self._world.emptied
-        return self._world.emptied <= one.leaving and all(b >= self._world.cluster.replicas for b in done)
+        done = rebalance.leaving - self._world.emptied
+        return self._world.emptied <= rebalance.leaving and all(
+            b >= self._world.cluster.replicas for b in done
+        )
 
     def _create(self, intent: Intent) -> None:
-        ours = [one for one in self._all if _is_automatic(one)]
-        suffixes = (one.name.rpartition("-")[2] for one in ours)
+        automatic = [rebalance for rebalance in self._all if _is_automatic(rebalance)]
+        suffixes = (rebalance.name.rpartition("-")[2] for rebalance in automatic)
         number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
         spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
         if intent:
@@ -150,24 +164,28 @@ class Rebalances:
         labels = {LABEL_CLUSTER: self._world.cluster_name, LABEL_CREATED_BY: CREATED_BY_OPERATOR}
         name = f"{self._world.cluster_name}-{number}"
         self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
-        ended = [one for one in ours if one.ended]
-        self._decision.actions += (Delete(REBALANCE, one.name, one.uid) for one in ended[: 1 - HISTORY_LIMIT])
+        ended = [rebalance for rebalance in automatic if rebalance.ended]
+        self._decision.actions += (
+            Delete(REBALANCE, rebalance.name, rebalance.uid) for rebalance in ended[: 1 - HISTORY_LIMIT]
+        )
 
-    def _carry_out(self, one: Rebalance) -> None:
+    def _execute(self, rebalance: Rebalance) -> None:
         """Choose the moves that start now, and report the progress."""
-        assert one.plan is not None
+        assert rebalance.plan is not None
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
-        begun, waiting = one.begun, None
+        begun, waiting = rebalance.begun, None
         unfinished: list[int] = []
         all_begun = True
-        due = self._due(one)
-        states = self._states(one.plan)
-        room = self._pace(one) - sum(is_copied(state, self._world) for state in states if state is not None)
-        for index, (move, state) in enumerate(zip(one.plan, states, strict=True)):
-            if state is None or not self._concerns(one, move, state):
+        due = self._due(rebalance)
+        states = self._states(rebalance.plan)
+        room = self._pace(rebalance) - sum(
+            is_copied(state, self._world) for state in states if state is not None
+        )
+        for index, (move, state) in enumerate(zip(rebalance.plan, states, strict=True)):
+            if state is None or not self._concerns(rebalance, move, state):
                 begun = index + 1 if all_begun else begun
                 continue
-            if transitions.target_of(state) != move.after and index >= one.begun:
+            if transitions.target_of(state) != move.after and index >= rebalance.begun:
                 # A move that cannot start takes no slot, because it would block all later moves.
                 if len(goals) < room and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
@@ -180,44 +198,46 @@ class Rebalances:
             if all_begun:
                 begun = index + 1
         self._decision.goals = goals
-        moved = len(one.plan) - len(unfinished)
+        moved = len(rebalance.plan) - len(unfinished)
         if unfinished:
-            message = f"{moved} of {len(one.plan)} partitions are in place"
+            message = f"{moved} of {len(rebalance.plan)} partitions are in place"
             if waiting is not None:
                 _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
                 message += f"; waiting for {what}" if what else ""
-            message += f"; {remaining_work(one, unfinished)}"
-            self._report(one, phase="Running", message=message, begun=begun, moved=moved)
-        elif self._may_end(one):
+            message += f"; {remaining_work(rebalance, unfinished)}"
+            self._report(rebalance, phase="Running", message=message, begun=begun, moved=moved)
+        elif self._may_end(rebalance):
             # An empty plan keeps its message, which explains why nothing had to move.
-            message = f"{plural(moved, 'partition')} in place" if one.plan else one.status["message"]
-            self._end(one, "Done", message, begun=begun, moved=moved)
+            message = (
+                f"{plural(moved, 'partition')} in place" if rebalance.plan else rebalance.status["message"]
+            )
+            self._end(rebalance, "Done", message, begun=begun, moved=moved)
 
-    def _pace(self, one: Rebalance) -> int:
+    def _pace(self, rebalance: Rebalance) -> int:
         """Return how many partitions may move at once. A short plan moves few, because each move delays producers."""
-        assert one.plan is not None
-        minutes = self._elapsed_ms(one) // _RAMP_UP_MS
-        return min(max_moving(self._world), 1 + len(one.plan) // _MOVES_PER_SLOT + minutes)
+        assert rebalance.plan is not None
+        minutes = self._elapsed_ms(rebalance) // _RAMP_UP_MS
+        return min(max_moving(self._world), 1 + len(rebalance.plan) // _MOVES_PER_SLOT + minutes)
 
-    def _due(self, one: Rebalance) -> int:
+    def _due(self, rebalance: Rebalance) -> int:
         """Return how many moves may have started by now, and set the time of the next decision."""
-        assert one.plan is not None
-        rest_ms = _move_interval_ms(len(one.plan))
-        elapsed_ms = self._elapsed_ms(one)
-        due = 1 + elapsed_ms // rest_ms
-        next_ms = rest_ms if due < len(one.plan) else _RAMP_UP_MS
+        assert rebalance.plan is not None
+        interval_ms = _move_interval_ms(len(rebalance.plan))
+        elapsed_ms = self._elapsed_ms(rebalance)
+        due = 1 + elapsed_ms // interval_ms
+        next_ms = interval_ms if due < len(rebalance.plan) else _RAMP_UP_MS
         self._decision.wake_at_ms = self._world.now_ms + next_ms - elapsed_ms % next_ms
         return due
 
-    def _elapsed_ms(self, one: Rebalance) -> int:
-        return max(0, self._world.now_ms - parse_time_ms(one.status["startTime"]))
+    def _elapsed_ms(self, rebalance: Rebalance) -> int:
+        return max(0, self._world.now_ms - parse_time_ms(rebalance.status["startTime"]))
 
-    def _concerns(self, one: Rebalance, move: Move, state: PartitionState) -> bool:
+    def _concerns(self, rebalance: Rebalance, move: Move, state: PartitionState) -> bool:
         """Return whether a move is still pending or running, and has not been superseded by another reassignment."""
         goal = transitions.target_of(state)
         if goal == move.after:
             return True
-        if not one.leaving.isdisjoint(goal):
+        if not rebalance.leaving.isdisjoint(goal):
             return self._can_take(move)
         return goal == move.before and not transitions.is_reassigning(state) and self._can_take(move)
 
@@ -233,12 +253,17 @@ class Rebalances:
             for move in plan
         ]
 
-    def _may_end(self, one: Rebalance) -> bool:
+    def _may_end(self, rebalance: Rebalance) -> bool:
         """Return whether a Rebalance may end. Its brokers must be in `spreadOver` first, so this requests that write."""
         state = self._world.state
         assert state is not None
-        used = frozenset(one.status.get("brokers") or ())
-        if not _is_automatic(one) or one.leaving or one.status.get("later") or state.spread_over is None:
+        used = frozenset(rebalance.status.get("brokers") or ())
+        if (
+            not _is_automatic(rebalance)
+            or rebalance.leaving
+            or rebalance.status.get("later")
+            or state.spread_over is None
+        ):
             return True
         spread_over = (state.spread_over | used) - self._world.emptied
         if spread_over == state.spread_over:
@@ -249,10 +274,10 @@ class Rebalances:
             self._decision.actions.append(change_state(state, replace(state, spread_over=spread_over)))
         return False
 
-    def _cancel(self, one: Rebalance) -> None:
+    def _cancel(self, rebalance: Rebalance) -> None:
         """Revert the moves that are still copying, then end the Rebalance."""
         goals = {}
-        plan = one.plan or ()
+        plan = rebalance.plan or ()
         for move, state in zip(plan, self._states(plan), strict=True):
             if (
                 state is not None
@@ -262,61 +287,63 @@ class Rebalances:
             ):
                 goals[move.topic, move.partition] = move.before
         self._decision.goals = {**self._decision.goals, **goals}
-        if not goals and self._may_end(one):
-            self._end(one, "Cancelled", "cancelled; completed moves are not reverted")
+        if not goals and self._may_end(rebalance):
+            self._end(rebalance, "Cancelled", "cancelled; completed moves are not reverted")
 
-    def _report(self, one: Rebalance, **columns: Any) -> None:
-        self._decision.statuses += _status_writes(one, columns, self._world.now_ms)
+    def _report(self, rebalance: Rebalance, **columns: Any) -> None:
+        self._decision.statuses += _status_writes(rebalance, columns, self._world.now_ms)
 
-    def _end(self, one: Rebalance, phase: str, message: str, **columns: Any) -> None:
+    def _end(self, rebalance: Rebalance, phase: str, message: str, **columns: Any) -> None:
         self._report(
-            one, phase=phase, message=message, completionTime=format_time(self._world.now_ms), **columns
+            rebalance, phase=phase, message=message, completionTime=format_time(self._world.now_ms), **columns
         )
 
 
-def _is_automatic(one: Rebalance) -> bool:
-    return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
+def _is_automatic(rebalance: Rebalance) -> bool:
+    return rebalance.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
 
 
 def _status_writes(
-    one: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Problem | None = None
+    rebalance: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Problem | None = None
 ) -> Iterator[StatusWrite]:
     """Yield a write of the changed status fields only, so that the long plan is not sent again."""
-    columns = {"observedGeneration": one.meta.generation, **columns}
-    changed = {key: value for key, value in columns.items() if one.status.get(key) != value}
+    columns = {"observedGeneration": rebalance.meta.generation, **columns}
+    changed = {key: value for key, value in columns.items() if rebalance.status.get(key) != value}
     if not changed:
         return
     flips = failure is not None or not changed.keys() <= {"message", "moved"}
-    changed["conditions"] = _rebalance_conditions(one, {**one.status, **columns}, now_ms, failure)
+    changed["conditions"] = _rebalance_conditions(rebalance, {**rebalance.status, **columns}, now_ms, failure)
     operations: list[dict[str, Any]] = (
-        [{"op": "add", "path": "/status", "value": {}}] if not one.status else []
+        [{"op": "add", "path": "/status", "value": {}}] if not rebalance.status else []
     )
     operations += ({"op": "add", "path": f"/status/{key}", "value": value} for key, value in changed.items())
-    tests = (("/metadata/resourceVersion", one.resource_version),)
-    patch = Patch(REBALANCE, one.name, one.uid, tests, tuple(operations), "status", Priority.STATUS)
+    tests = (("/metadata/resourceVersion", rebalance.resource_version),)
+    patch = Patch(
+        REBALANCE, rebalance.name, rebalance.uid, tests, tuple(operations), "status", Priority.STATUS
+    )
     yield StatusWrite(patch, flips=flips)
 
 
-def _failure_writes(one: Rebalance, error: Exception, now_ms: int) -> Iterator[StatusWrite]:
+def _failure_writes(rebalance: Rebalance, error: Exception, now_ms: int) -> Iterator[StatusWrite]:
     failure = internal_error(error)
-    return _status_writes(one, {"message": failure.message}, now_ms, failure)
+    return _status_writes(rebalance, {"message": failure.message}, now_ms, failure)
 
 
 def _rebalance_conditions(
-    one: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Problem | None
+    rebalance: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Problem | None
 ) -> list[dict[str, Any]]:
     """Return the conditions for a new status. A Rebalance is ready when it has ended, and a dry run when it has a plan."""
     phase, message = status.get("phase"), status.get("message", "")
     pending = [failure] if failure is not None else []
     if phase == "Refused":
         pending.append(Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
-    elif "completionTime" not in status and one.mode is not RebalanceMode.DRY_RUN:
+    elif "completionTime" not in status and rebalance.mode is not RebalanceMode.DRY_RUN:
         pending.append(Problem(Reason.REBALANCING, message, own_condition=False))
     return conditions(
         pending,
         ready_message=message,
-        generation=one.meta.generation,
-        previous=one.status.get("conditions") or (),
+        generation=rebalance.meta.generation,
+        previous=rebalance.status.get("conditions") or (),
         now_ms=now_ms,
     )
 
@@ -331,9 +358,9 @@ def _estimate_s(planned_moves: int, moves: int, byte_count: int) -> int:
     return math.ceil(max(byte_count / COPY_BYTES_PER_S, moves * _move_interval_ms(planned_moves) / 1000))
 
 
-def remaining_work(one: Rebalance, unfinished: Sequence[int]) -> str:
+def remaining_work(rebalance: Rebalance, unfinished: Sequence[int]) -> str:
     """Return the bytes and the time that a Rebalance still needs for the moves with these indexes."""
-    plan = one.status["plan"]
+    plan = rebalance.status["plan"]
     # Plans of older operators have no sizes.
     byte_count = sum(plan[index].get("bytes", 0) for index in unfinished)
     duration = f"about {_estimate_s(len(plan), len(unfinished), byte_count)} s left"
@@ -348,38 +375,40 @@ def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
     return None
 
 
-def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> tuple[list[StatusWrite], bool]:
+def make_plan(
+    world: World, rebalance: Rebalance, factors: Mapping[UUID, int]
+) -> tuple[list[StatusWrite], bool]:
     """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
-    emptied = one.leaving | world.emptied
+    emptied = rebalance.leaving | world.emptied
     brokers = tuple(b for b in world.live if not b.draining and b.broker_id not in emptied)
     cordoned = world.closed - emptied
-    wish = planner.Wish(brokers, emptied, cordoned, spread=not one.leaving)
+    objective = planner.Objective(brokers, emptied, cordoned, spread=not rebalance.leaving)
     served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
     try:
-        made = planner.plan(served, wish, world.sizes, factors)
+        result = planner.plan(served, objective, world.sizes, factors)
     except Exception as error:
-        logger.exception("cannot plan Rebalance %s", one.name)
-        return [*_failure_writes(one, error, world.now_ms)], True
-    if made.refusals:
-        columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(made.refusals)}
-        return [*_status_writes(one, columns, world.now_ms)], True
+        logger.exception("cannot plan Rebalance %s", rebalance.name)
+        return [*_failure_writes(rebalance, error, world.now_ms)], True
+    if result.rejections:
+        columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
+        return [*_status_writes(rebalance, columns, world.now_ms)], True
     columns = {
         "phase": "Planned",
-        "message": made.remark,
-        "moves": len(made.moves),
+        "message": result.remark,
+        "moves": len(result.moves),
         "moved": 0,
         "begun": 0,
-        "toCopy": size(made.to_copy),
-        "inBucket": size(made.in_bucket),
-        "estimatedSeconds": _estimate_s(len(made.moves), len(made.moves), made.to_copy),
-        "spreadBefore": made.spread_before,
-        "spreadAfter": made.spread_after,
+        "toCopy": size(result.to_copy),
+        "inBucket": size(result.in_bucket),
+        "estimatedSeconds": _estimate_s(len(result.moves), len(result.moves), result.to_copy),
+        "spreadBefore": result.spread_before,
+        "spreadAfter": result.spread_after,
         "brokers": sorted(broker.broker_id for broker in brokers),
-        "later": made.later,
+        "later": result.later,
         "startTime": format_time(world.now_ms),
         "plan": [
             {**move.to_object(), "bytes": byte_count}
-            for move, byte_count in zip(made.moves, made.move_bytes, strict=True)
+            for move, byte_count in zip(result.moves, result.move_bytes, strict=True)
         ],
     }
-    return [*_status_writes(one, columns, world.now_ms)], False
+    return [*_status_writes(rebalance, columns, world.now_ms)], False

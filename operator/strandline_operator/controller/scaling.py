@@ -122,10 +122,10 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
     known = world.leases.keys() | (world.present or set())
     leaving = {broker_id: new_round for broker_id in known if broker_id >= wanted} | state.leaving
     removable: set[int] = set()
-    higher_go = True  # A StatefulSet removes its pods from the highest ordinal down.
+    higher_are_removable = True  # A StatefulSet removes its pods from the highest ordinal down.
     for broker_id, entry in sorted(leaving.items(), reverse=True):
         if broker_id not in state.leaving:
-            higher_go = False
+            higher_are_removable = False
         elif entry.removing:
             if world.present is not None and broker_id not in world.present | world.alive:
                 if broker_id in world.leases:
@@ -138,8 +138,8 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
         else:
             if broker_id not in assigned and _is_down(world, broker_id):
                 yield from _retire(world, broker_id, entry)
-            higher_go &= _may_go(world, broker_id, entry) and broker_id not in assigned
-            if higher_go:
+            higher_are_removable &= _serves_nothing(world, broker_id, entry) and broker_id not in assigned
+            if higher_are_removable:
                 leaving[broker_id] = entry._replace(removing=True)
                 removable.add(broker_id)
             elif broker_id in assigned and _has_retired(world, broker_id, entry):
@@ -166,7 +166,7 @@ def _initially_spread_over(world: World) -> frozenset[int]:
     return frozenset(broker.broker_id for broker in world.usable)
 
 
-def _may_go(world: World, broker_id: int, entry: Leaving) -> bool:
+def _serves_nothing(world: World, broker_id: int, entry: Leaving) -> bool:
     """Return whether a broker will serve nothing: it has retired, or it never had a Lease and is not running."""
     return _has_retired(world, broker_id, entry) or (
         broker_id not in world.leases and _is_down(world, broker_id)
@@ -272,7 +272,7 @@ def _progress(current: Rebalance) -> Problem:
     what = f"emptying {name_brokers(emptied)}" if emptied else "spreading partitions over all brokers"
     if status.get("phase") == "Refused":
         message = f"{what} is not possible: {status['message']}"
-        return Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, ready=True, told=True)
+        return Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, ready=True, shown_in_ready=True)
     if current.plan is None:
         return Problem(Reason.REBALANCING, f"{what}: a plan is being computed", ready=True)
     message = f"{what}: {status.get('message', '')}"

@@ -128,8 +128,10 @@ def place(
     Slice 0 is created last, because it makes the topic visible to clients. A config change waits for the next decision, so
     that each write changes one thing.
     """
-    there = max((slice_.first_partition + len(slice_.partitions) for slice_ in present.values()), default=0)
-    wanted = max(topic.partitions, there)
+    stored_count = max(
+        (slice_.first_partition + len(slice_.partitions) for slice_ in present.values()), default=0
+    )
+    wanted = max(topic.partitions, stored_count)
     # Every slice starts with the owner, so that the topic counts for its tenant before slice 0 exists.
     recorded = world.recorded_owner(topic.topic_name)
     owner = tenancy.next_owner(world.tenancy, topic.topic_name, recorded, topic, world.listed_tenants)

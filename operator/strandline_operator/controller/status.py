@@ -249,7 +249,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
     missing = set(range(cluster.replicas)).difference(world.live_by_id)
     planned = _planned_absences(world, missing, others)
     problems = [
-        replace(one, ready=True, told=True)
+        replace(one, ready=True, shown_in_ready=True)
         if one.reason is Reason.PODS_NOT_RUNNING and one.broker in planned
         else one
         for one in others
@@ -328,7 +328,7 @@ def _access_problems(world: World) -> Iterator[Problem]:
             f"{name_brokers(ignoring)}: an older version ignores spec.authorization, so every client may do "
             "everything; set spec.image to a newer one"
         )
-        yield Problem(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
+        yield Problem(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, shown_in_ready=True)
 
 
 def _stuck_transactions(world: World) -> Iterator[Problem]:
@@ -344,7 +344,7 @@ def _stuck_transactions(world: World) -> Iterator[Problem]:
             f"{'; '.join(reports[:_NAMED_BROKERS])}. A transactional id is unusable until all its partitions accept "
             "writes: bring their brokers back, or restore a missing PartitionSet"
         )
-        yield Problem(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, told=True)
+        yield Problem(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, shown_in_ready=True)
 
 
 def _has_tiering(world: World) -> bool:
@@ -379,30 +379,32 @@ def topic_problems(problems: Iterable[TierProblem]) -> list[Problem]:
     """Return a Topic's problems for records that are unavailable until a user acts."""
     found = []
     for one in problems:
-        away = f"records {one.start_offset} to {one.end_offset - 1} of partition {one.partition}"
-        give_up = f"give them up with DeleteRecords (kafka-delete-records.sh) up to offset {one.end_offset}"
+        records = f"records {one.start_offset} to {one.end_offset - 1} of partition {one.partition}"
+        discard = f"give them up with DeleteRecords (kafka-delete-records.sh) up to offset {one.end_offset}"
         if one.kind == LOST:
             reason = Reason.RECORDS_LOST
-            message = f"{away} are lost: {one.message} from the bucket. Bring the objects back, or {give_up}"
+            message = (
+                f"{records} are lost: {one.message} from the bucket. Bring the objects back, or {discard}"
+            )
         elif one.kind == HANGING:
             reason, message = Reason.TRANSACTION_HANGS, one.message
         elif one.end_offset > one.start_offset:
             reason = Reason.TIERING_STUCK
             message = (
-                f"{away} cannot be read, and newer ones are not tiered: {one.message}. Bring back what the bucket lost and "
-                f"restart the partition's leader, or {give_up}"
+                f"{records} cannot be read, and newer ones are not tiered: {one.message}. Bring back what the bucket lost "
+                f"and restart the partition's leader, or {discard}"
             )
         else:
             reason = Reason.TIERING_STUCK
             message = f"partition {one.partition} is no longer tiered: {one.message}; see docs/operations.md#tieringstuck"
-        found.append(Problem(reason, message, note=True, told=True))
+        found.append(Problem(reason, message, note=True, shown_in_ready=True))
     return found
 
 
 def _reachable(world: World) -> Finding:
     reports = {broker_id: report for broker_id, report in sorted(world.storage.items()) if report.bucket}
     if not reports:
-        return _not_known(REACHABLE)
+        return _unknown(REACHABLE)
     failing = [broker_id for broker_id, report in reports.items() if report.bucket != BUCKET_READY]
     if not failing:
         guarded = all(report.conditional_writes for report in reports.values())
@@ -426,7 +428,7 @@ def _reachable(world: World) -> Finding:
 def _protected(world: World, tiered: TopicBytes) -> Finding:
     reports = dict(sorted(world.storage.items()))
     if not any(report.bucket for report in reports.values()):
-        return _not_known(PROTECTED)
+        return _unknown(PROTECTED)
     stuck = [broker_id for broker_id, report in reports.items() if report.stuck]
     late = [broker_id for broker_id, report in reports.items() if report.unprotected_since]
     sentences = []
@@ -462,7 +464,7 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
     return Finding(PROTECTED, "UploadsInTime", "uploads of sealed segments are up to date", holds=True)
 
 
-def _not_known(kind: str) -> Finding:
+def _unknown(kind: str) -> Finding:
     return Finding(kind, Reason.WAITING_FOR_BROKERS, "no broker has tried the bucket yet", holds=None)
 
 

@@ -132,7 +132,7 @@ def cluster_problems(world: World) -> Iterator[Problem]:
         ),
     ):
         if message:
-            yield Problem(reason, str(message), ready=True, note=True, told=True)
+            yield Problem(reason, str(message), ready=True, note=True, shown_in_ready=True)
 
 
 def _some(items: list[str], separator: str) -> str:

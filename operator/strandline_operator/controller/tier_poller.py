@@ -39,7 +39,7 @@ FIRST_S: Final = 5.0
 """The delay before the first round."""
 TIMEOUT_S: Final = 5.0
 CONCURRENCY: Final = 8
-MAX_ANSWER_BYTES: Final = 16 << 20
+MAX_RESPONSE_BYTES: Final = 16 << 20
 _PATH: Final = "/v1/tiers"
 _PIECE_BYTES: Final = 1 << 16
 # The free space of a broker that reports none, so that no plan is rejected because of it.
@@ -78,10 +78,10 @@ class TierPoller:
             timeout=aiohttp.ClientTimeout(total=TIMEOUT_S), connector=aiohttp.TCPConnector(limit=CONCURRENCY)
         ) as session:
             while True:
-                await self.look(session)
+                await self.poll(session)
                 await asyncio.sleep(self._interval_s * self._rng.uniform(0.9, 1.1))
 
-    async def look(self, session: aiohttp.ClientSession) -> None:
+    async def poll(self, session: aiohttp.ClientSession) -> None:
         """Poll every live broker once, and pass the result to the controller."""
         view = self._controller.view
         leases = [
@@ -119,7 +119,7 @@ class TierPoller:
                 body = bytearray()
                 async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     body += piece
-                    if len(body) > MAX_ANSWER_BYTES:
+                    if len(body) > MAX_RESPONSE_BYTES:
                         raise ValueError("the response is too long")
             document = orjson.loads(body)
             shares = parse_size_reports(document)

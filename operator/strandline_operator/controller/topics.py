@@ -532,10 +532,10 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
     if request in _YES:
         # A topic whose id does not derive from this object was undeleted or adopted.
         is_new = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
-        obeyed = not (is_new and deleted)
+        is_fulfilled = not (is_new and deleted)
     else:
-        obeyed = parse_topic_id(request) == served.topic_id
-    if obeyed:
+        is_fulfilled = parse_topic_id(request) == served.topic_id
+    if is_fulfilled:
         return []
     message = (
         f"the name belongs to the topic {served.topic_id}, created at {served.head.creation_timestamp}; {offer}. To "

@@ -48,14 +48,14 @@ class Connection(NamedTuple):
     ca_error: StoreError | None = None
 
 
-class Kept(NamedTuple):
+class StoredPassword(NamedTuple):
     """A stored password. `version` changes with the password; `settings` identifies the client settings stored with it."""
 
     version: str
     settings: str
 
 
-class TakenError(Exception):
+class ForeignSecretError(Exception):
     """The Secret for the password belongs to another owner. The message says what to do."""
 
 
@@ -71,16 +71,18 @@ class Passwords(Protocol):
         """Return the location of the password, for messages."""
         ...
 
-    async def look(self, user: User) -> Kept | None:
-        """Return the metadata of a User's password, or None if it has none. Raises TakenError."""
+    async def metadata_of(self, user: User) -> StoredPassword | None:
+        """Return the metadata of a User's password, or None if it has none. Raises ForeignSecretError."""
         ...
 
     async def read(self, user: User) -> str:
         """Return the password, empty where there is none."""
         ...
 
-    async def write(self, user: User, values: Mapping[str, str], settings: str, old: Kept | None) -> Kept:
-        """Store `values` for a User in place of `old`. Raises TakenError, and Conflict after a concurrent write."""
+    async def write(
+        self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
+    ) -> StoredPassword:
+        """Store `values` for a User in place of `old`. Raises ForeignSecretError, and Conflict after a race."""
         ...
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
@@ -139,13 +141,13 @@ async def sync_password(
     """
     place = passwords.place(user)
     try:
-        kept = await passwords.look(user)
-        if kept is None:
+        stored = await passwords.metadata_of(user)
+        if stored is None:
             current = None
         if connection.ca_error is not None:  # a write now would remove the CA that clients use
             return Login(current, store_problem(f"Secret {connection.tls_secret}", connection.ca_error))
-        return Login(await _credential(passwords, user, connection, kept, current))
-    except TakenError as error:
+        return Login(await _credential(passwords, user, connection, stored, current))
+    except ForeignSecretError as error:
         return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error), stalled=True))
     except ValueError as error:
         message = f"{place}: {error}; change it, or delete it for a new one"
@@ -155,23 +157,27 @@ async def sync_password(
 
 
 async def _credential(
-    passwords: Passwords, user: User, connection: Connection, kept: Kept | None, current: UserEntry | None
+    passwords: Passwords,
+    user: User,
+    connection: Connection,
+    stored: StoredPassword | None,
+    current: UserEntry | None,
 ) -> UserEntry:
     settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
     if connection.ca_certificate:
         settings += f" {hashlib.sha256(connection.ca_certificate.encode()).hexdigest()[:16]}"
-    if kept is not None and current is not None and kept == (password_version(current), settings):
-        return dataclasses.replace(current, source=credential_source(user, kept.version))
-    password = await passwords.read(user) if kept is not None else ""
+    if stored is not None and current is not None and stored == (password_version(current), settings):
+        return dataclasses.replace(current, source=credential_source(user, stored.version))
+    password = await passwords.read(user) if stored is not None else ""
     if password:
         check_password(password)
-    if kept is None or not password or kept.settings != settings:
+    if stored is None or not password or stored.settings != settings:
         password = password or "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
-        kept = await passwords.write(
-            user, client_settings(user.username, password, connection), settings, kept
+        stored = await passwords.write(
+            user, client_settings(user.username, password, connection), settings, stored
         )
     salt = secrets.token_bytes(SALT_BYTES)
     derived = await asyncio.to_thread(derive, _MECHANISM, password, salt, DEFAULT_ITERATIONS)
     return UserEntry(
-        user.username, {str(_MECHANISM): derived.to_mapping()}, credential_source(user, kept.version)
+        user.username, {str(_MECHANISM): derived.to_mapping()}, credential_source(user, stored.version)
     )

@@ -47,13 +47,13 @@ logger = logging.getLogger(__name__)
 RESYNC_S: Final = 60.0
 _MAX_RETRY_S: Final = 15.0
 # How long a pass waits for the first list of Users in newly allowed namespaces.
-_FIRST_LOOK_S: Final = 2.0
+_FIRST_LIST_TIMEOUT_S: Final = 2.0
 # The rejected Users of one namespace that get a new status in one pass. More would delay other tenants' passwords.
 _REJECTIONS_PER_PASS: Final = 50
 _Result = TypeVar("_Result")
 
 
-class _Other(NamedTuple):
+class _WatchedNamespace(NamedTuple):
     """Another namespace whose Users may belong to the Cluster."""
 
     store: ClusterStore
@@ -83,7 +83,7 @@ class UserController:
         """
         self._open_store = open_store
         self._dismiss = dismiss
-        self._others: dict[str, _Other] = {}
+        self._others: dict[str, _WatchedNamespace] = {}
         self._knows_all_users = False
         self._trusted: frozenset[str] = frozenset()
         # None until the Cluster's controller has reported the tenants.
@@ -102,7 +102,7 @@ class UserController:
         self.view.on_change(self._on_change)
         self._latest = Enforcement(store, cluster)
 
-    def look_again(self) -> None:
+    def request_pass(self) -> None:
         """Run a pass soon, because the address for clients may have changed."""
         self._wake.set()
         self._queue.add(Key(USER, "", self._cluster))
@@ -111,7 +111,7 @@ class UserController:
         """Set the tenants whose Users belong to the Cluster, by namespace."""
         if confinements != self._confinements:
             self._confinements = confinements
-            self.look_again()
+            self.request_pass()
 
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
@@ -126,12 +126,12 @@ class UserController:
                 and self._connection_of(old) != self._connection_of(new)
             )
         ):
-            self.look_again()
+            self.request_pass()
 
     async def run(self) -> None:
         """Reconcile the Users until cancelled. Never raises because of the store."""
         following = asyncio.create_task(self.view.run())
-        self.look_again()
+        self.request_pass()
         try:
             await self._queue.run(self._reconcile)
         finally:
@@ -176,7 +176,7 @@ class UserController:
             for_each(due, lambda key: self._report(current[key], problems.get(key)))
         )
         if len(due) < len(current) and all(reported.values()):
-            self.look_again()
+            self.request_pass()
         return needs_retry or latest.needs_retry or not all(reported.values())
 
     async def _enforce(self) -> Cluster | None:
@@ -225,17 +225,17 @@ class UserController:
             store = self._open_store(namespace)
             view = ClusterView(store, self._cluster, kinds=(USER,), rng=self._rng)
             view.on_change(self._on_change)
-            self._others[namespace] = _Other(store, view, asyncio.create_task(self._follow(view)))
+            self._others[namespace] = _WatchedNamespace(store, view, asyncio.create_task(self._follow(view)))
         # Tenants are not awaited, because one that cannot be listed must not delay the revocations of others.
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_FIRST_LOOK_S):
+            async with asyncio.timeout(_FIRST_LIST_TIMEOUT_S):
                 for namespace in self._trusted.intersection(added):
                     await self._others[namespace].view.wait_until(lambda view: view.knows(USER))
 
     async def _follow(self, view: ClusterView) -> None:
         async with in_background(view.run()) as running:
             await view.wait_fresh()
-            self.look_again()  # An empty list causes no change, but shows that stored Users were deleted.
+            self.request_pass()  # An empty list causes no change, but shows that stored Users were deleted.
             await running
 
     def _connection_of(self, cluster: Cluster) -> Connection | Problem:

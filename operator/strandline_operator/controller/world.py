@@ -117,12 +117,12 @@ class Inventory:
     @classmethod
     def of(cls, topics: Iterable[Topic], sets: Iterable[TopicSets]) -> Inventory:
         """Build an inventory of these objects."""
-        made = cls()
+        inventory = cls()
         for topic in topics:
-            made.put_topic(topic.name, topic, topic.meta.namespace)
+            inventory.put_topic(topic.name, topic, topic.meta.namespace)
         for one in sets:
-            made._put(None, one)
-        return made
+            inventory._put(None, one)
+        return inventory
 
     @property
     def names(self) -> set[str]:
@@ -268,7 +268,7 @@ class World:
     # The live brokers' reports on their bucket and disk, by id.
     storage: Mapping[int, StorageReport] = field(default_factory=dict)
     # The store's error messages for rejected writes, by kind and name.
-    refused: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    rejected_writes: Mapping[tuple[str, str], str] = field(default_factory=dict)
     # By topic, the partitions whose live leader cannot open their log.
     unopened: Mapping[str, frozenset[int]] = field(default_factory=dict)
     # Brokers whose disks are full or nearly full. Their oldest deleted topic may be purged early.
@@ -286,12 +286,16 @@ class World:
     # The tenants whose Topics are all in `topics`.
     listed_tenants: frozenset[str] = frozenset()
     # An existing index of `topics` and `sets`, if the caller maintains one.
-    kept: Inventory | None = field(default=None, compare=False, repr=False)
+    shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 
     @cached_property
     def inventory(self) -> Inventory:
         """Topics and slices by name."""
-        return self.kept if self.kept is not None else Inventory.of(self.topics, self.sets)
+        return (
+            self.shared_inventory
+            if self.shared_inventory is not None
+            else Inventory.of(self.topics, self.sets)
+        )
 
     @cached_property
     def topic_defaults(self) -> dict[str, str]:

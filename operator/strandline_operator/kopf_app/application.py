@@ -85,7 +85,7 @@ class Application:
 
     async def start(self) -> None:
         """Stand by until this process is the active operator."""
-        self._spawn(self._patiently(self._stand_by, "the standby"))
+        self._spawn(self._supervise(self._stand_by, "the standby"))
         try:
             await self._lock.acquire()
         except asyncio.CancelledError:
@@ -95,8 +95,8 @@ class Application:
         self._active.set()
         self.metrics.leader.set(1)
         self._spawn(self._hold_lock())
-        self._spawn(self._patiently(self.events.run, "the Event poster"))
-        self._spawn(self._patiently(self.orphans.run, "the reconciler of objects without a Cluster"))
+        self._spawn(self._supervise(self.events.run, "the Event poster"))
+        self._spawn(self._supervise(self.orphans.run, "the reconciler of objects without a Cluster"))
 
     async def stop(self) -> None:
         """Cancel the tasks, release the lock, and close the connections."""
@@ -123,7 +123,7 @@ class Application:
                 self.settings,
                 self.events,
                 self._turns,
-                self.orphans.look_at,
+                self.orphans.enqueue,
                 metrics=self.metrics,
                 observed=self._standby.hand_over(namespace, name),
             )
@@ -151,17 +151,17 @@ class Application:
     def gone(self, namespace: str, name: str, uid: str, other_namespaces: Iterable[str]) -> None:
         """Hand the Topics and Users of a deleted Cluster to `Orphans`."""
         self._deleted.discard(uid)
-        for place in {namespace, *other_namespaces}:
-            self.orphans.look_at(place, namespace, name)
+        for member_namespace in {namespace, *other_namespaces}:
+            self.orphans.enqueue(member_namespace, namespace, name)
 
-    def member_seen(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
+    def report_member(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
         """Hand a Topic or User to `Orphans` if its Cluster may be missing, or is in a namespace that may not allow it."""
         if namespace != cluster_namespace or (namespace, cluster_name) not in self._ended:
-            self.orphans.look_at(namespace, cluster_namespace, cluster_name)
+            self.orphans.enqueue(namespace, cluster_namespace, cluster_name)
 
     async def _stand_by(self) -> None:
         await self._standby.run(self._active)
-        # `_patiently` would restart work that returns.
+        # `_supervise` would restart work that returns.
         await asyncio.Event().wait()
 
     async def _hold_lock(self) -> None:
@@ -176,7 +176,7 @@ class Application:
         logger.error("another process has become the active operator; this one exits")
         os.kill(os.getpid(), signal.SIGTERM)  # Kopf shuts down cleanly.
 
-    async def _patiently(self, work: Callable[[], Awaitable[None]], name: str) -> None:
+    async def _supervise(self, work: Callable[[], Awaitable[None]], name: str) -> None:
         await run_with_restarts(work, self._stopping.wait, name=name, backoff=Backoff(self._rng, first_s=0.5))
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
@@ -194,15 +194,15 @@ class ClusterOperation:
         settings: OperatorSettings,
         events: EventPoster,
         turns: Turns,
-        look_at: Callable[[str, str, str], None],
+        enqueue: Callable[[str, str, str], None],
         *,
         metrics: OperatorMetrics,
         observed: Observation | None,
     ) -> None:
-        """`look_at` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
+        """`enqueue` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
         self._metrics = metrics
         self._observed = observed
-        self._enqueue_orphans = look_at
+        self._enqueue_orphans = enqueue
         self._turns = turns
         self._api = api
         self._namespace = namespace

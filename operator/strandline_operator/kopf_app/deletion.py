@@ -46,7 +46,7 @@ FLUSH_TIMEOUT_S: Final = 20.0
 FLUSH_BLOCKED_TIMEOUT_S: Final = 10.0
 MARK_TIMEOUT_S: Final = 5.0
 """The wait for the deletion mark, which counts towards `DEADLINE_S`."""
-_LOOK_INTERVAL_S: Final = 0.5
+_POLL_INTERVAL_S: Final = 0.5
 _READ_TIMEOUT_S: Final = 2.0
 _MAX_EVENT_LENGTH: Final = 1000
 # The StatefulSet comes first, because it would recreate the volume claims.
@@ -79,7 +79,7 @@ async def delete_cluster(
                     "Cluster of this name with bootstrap.fromBucket may restore it"
                 )
                 events.post(namespace, Notice(CLUSTER, name, "DeletionNotMarked", message, warning=True), uid)
-            await _erase(client, namespace, name, uid)
+            await _purge(client, namespace, name, uid)
     except TimeoutError:
         message = (
             f"not everything was removed within {DEADLINE_S:.0f} s; look for PersistentVolumeClaims, PartitionSets and "
@@ -133,11 +133,11 @@ async def wait_for_deletion_mark(store: ClusterStore, name: str, uid: str) -> bo
                     state = ObjectMeta.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
                     if state.annotations.get(ANNOTATION_DELETION_MARKED) == uid:
                         return True
-                await asyncio.sleep(_LOOK_INTERVAL_S)
+                await asyncio.sleep(_POLL_INTERVAL_S)
     return False
 
 
-async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
+async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
     while True:
         try:
             if not await _is_being_deleted(client, namespace, name, uid):
@@ -155,7 +155,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
                 return
         except (ApiRejection, Unavailable) as error:
             logger.warning("purging Cluster %s/%s failed; retrying: %s", namespace, name, error)
-        await asyncio.sleep(_LOOK_INTERVAL_S)
+        await asyncio.sleep(_POLL_INTERVAL_S)
 
 
 async def _disown_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:

@@ -145,7 +145,7 @@ def member_event(
     cluster = body.spec.get("clusterRef") or {}
     if event["type"] != "DELETED" and cluster.get("name"):
         application: Application = memo.application
-        application.member_seen(
+        application.report_member(
             str(namespace), str(cluster.get("namespace") or namespace), str(cluster["name"])
         )
 

@@ -27,7 +27,7 @@ DURATION_S: Final = 8.0
 RENEW_INTERVAL_S: Final = 2.0
 # Upper limit for the duration that a holder announces. Earlier versions announce 15 s and renew every 5 s.
 _MAX_DURATION_S: Final = 15.0
-_LOOK_INTERVAL_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 1.0
 
 
 class Waiter:
@@ -83,7 +83,7 @@ class OperatorLock:
                 logger.warning("the operator's Lease cannot be read or taken; trying again: %s", error)
                 # The holder probably could not renew either, so it gets a full duration after the outage.
                 waiter = Waiter(self._identity)
-            await asyncio.sleep(_LOOK_INTERVAL_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def hold(self) -> None:
         """Renew the Lease until cancelled. Return if another process holds it."""

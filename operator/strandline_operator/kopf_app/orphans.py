@@ -58,7 +58,7 @@ class Orphans:
         self._events = events
         self._queue = WorkQueue(time.monotonic, rng)
 
-    def look_at(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
+    def enqueue(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
         """Enqueue the objects in `namespace` that refer to a Cluster which may be missing or may not allow them."""
         self._queue.add(Key(CLUSTER, namespace, cluster_name, task=cluster_namespace))
 

@@ -92,11 +92,11 @@ LISTED_KINDS: Final = (
 )
 RESYNC_S: Final = 30.0
 # The poll interval for changes that no watch reports, such as a load balancer's address.
-_IMPATIENT_S: Final = 1.0
+_FAST_POLL_S: Final = 1.0
 # The poll interval while waiting for a user or another controller: a Secret, a node or a volume.
-_AWAITING_S: Final = 5.0
+_SLOW_POLL_S: Final = 5.0
 # The minimum delay before a rejected request is retried, regardless of changes.
-_REFUSED_FLOOR_S: Final = 1.0
+_MIN_REJECTION_DELAY_S: Final = 1.0
 # The number of brokers that fail to start whose Events are read.
 _MAX_EXPLAINED_PODS: Final = 3
 # No object has this resourceVersion, so an apply with it creates a missing object but changes no existing one.
@@ -206,7 +206,7 @@ class ResourceLoop:
             return delay_s
         # The minimum delay keeps constant changes from turning a failure into a busy loop.
         delay_s = backoff.next_s()
-        floor_s = _REFUSED_FLOOR_S if self._rejected else min(delay_s, _REFUSED_FLOOR_S)
+        floor_s = _MIN_REJECTION_DELAY_S if self._rejected else min(delay_s, _MIN_REJECTION_DELAY_S)
         await asyncio.sleep(floor_s)
         return max(0.0, delay_s - floor_s)
 
@@ -225,8 +225,8 @@ class ResourceLoop:
             placed = await self._attempt(
                 "the placement annotation of a pod", self._place(blueprint, observed), default=True
             )
-            self._show(blueprint, observed, (_PAUSED, *self._rejected))
-            return RESYNC_S if placed else _IMPATIENT_S
+            self._report_status(blueprint, observed, (_PAUSED, *self._rejected))
+            return RESYNC_S if placed else _FAST_POLL_S
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
@@ -266,15 +266,15 @@ class ResourceLoop:
             problems.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
         warnings = await self._warnings(blueprint) if stateful_set is not None else {}
         problems += pod_problems(self.pods.pods.values(), warnings, state)
-        self._show(blueprint, observed, (*problems, *self._rejected))
+        self._report_status(blueprint, observed, (*problems, *self._rejected))
         if not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
-            return _IMPATIENT_S
+            return _FAST_POLL_S
         awaited = (
             missing
             or len(self.pods.pods) < blueprint.replicas
             or any(map(never_ran, self.pods.pods.values()))
         )
-        return _AWAITING_S if awaited else RESYNC_S
+        return _SLOW_POLL_S if awaited else RESYNC_S
 
     async def _restore_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
@@ -300,8 +300,8 @@ class ResourceLoop:
         problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
         if with_pod:
             problems += await restore_pod_problems(self._client, blueprint, self._newest_warning)
-        self._show(blueprint, observed, (*problems, *self._rejected))
-        return _AWAITING_S
+        self._report_status(blueprint, observed, (*problems, *self._rejected))
+        return _SLOW_POLL_S
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
         """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
@@ -324,9 +324,11 @@ class ResourceLoop:
             kind, name = key_of(step.object) if isinstance(step, Apply) else (step.kind, step.name)
             if (hold or unapplied) and kind in ("ConfigMap", "StatefulSet"):
                 continue
-            refused = len(self._rejected)
-            await self._attempt(f"{kind} {name}", self._carry_out(step, observed), default=None)
-            if kind in _NEEDED_BY_PODS and (isinstance(step, Blocked) or len(self._rejected) > refused):
+            rejections_before = len(self._rejected)
+            await self._attempt(f"{kind} {name}", self._execute(step, observed), default=None)
+            if kind in _NEEDED_BY_PODS and (
+                isinstance(step, Blocked) or len(self._rejected) > rejections_before
+            ):
                 unapplied = unapplied or f"{kind} {name}"
         return unapplied
 
@@ -340,14 +342,14 @@ class ResourceLoop:
     async def _warnings(self, blueprint: Blueprint) -> dict[str, str]:
         """Return the newest warning Event, by pod, for the first brokers whose pods are missing or do not start."""
         found: dict[str, str] = {}
-        looked = 0
+        explained = 0
         for name in map(blueprint.pod_name, range(blueprint.replicas)):
             pod = self.pods.pods.get(name)
-            if looked == _MAX_EXPLAINED_PODS or (
+            if explained == _MAX_EXPLAINED_PODS or (
                 pod is not None and (not never_ran(pod) or waiting_reason(pod))
             ):
                 continue
-            looked += 1
+            explained += 1
             about = ("Pod", name) if pod is not None else ("StatefulSet", blueprint.set_name)
             since = pod["metadata"].get("creationTimestamp", "") if pod is not None else self.pods.newest
             text = await self._newest_warning(
@@ -364,9 +366,9 @@ class ResourceLoop:
         except (ApiRejection, Denied) as error:
             logger.info("Events of %s %s/%s cannot be read: %s", kind, self._namespace, name, error)
             return ""
-        told = [(_time_of(event), str(event.get("message", ""))) for event in events]
+        warnings = [(_time_of(event), str(event.get("message", ""))) for event in events]
         return max(
-            ((time, text) for time, text in told if time >= since and naming in text), default=("", "")
+            ((time, text) for time, text in warnings if time >= since and naming in text), default=("", "")
         )[1]
 
     async def _read_state(self) -> ClusterState | None:
@@ -400,9 +402,9 @@ class ResourceLoop:
         if not awaited or (
             settled and now is not None and state is not None and now.leaving == state.leaving
         ):
-            places = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
+            ordinals = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
             in_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
-            self._controller.report_present(in_pods.union(places))
+            self._controller.report_present(in_pods.union(ordinals))
         return not awaited
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
@@ -454,7 +456,7 @@ class ResourceLoop:
             logger.info("created the Secret for the credentials of users of %s", blueprint.name)
         self._credentials_tried = True
 
-    async def _carry_out(self, step: Step, observed: dict[Key, Object]) -> None:
+    async def _execute(self, step: Step, observed: dict[Key, Object]) -> None:
         match step:
             case Apply(obj, reason):
                 kind, name = key_of(obj)
@@ -529,7 +531,9 @@ class ResourceLoop:
         else:
             logger.info("the placement of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
 
-    def _show(self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]) -> None:
+    def _report_status(
+        self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
+    ) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         listeners = listener_statuses(blueprint, services, self.pods.pods.values())
         self._controller.report_platform(cluster_bootstrap(blueprint), problems, listeners, blueprint.image)
@@ -582,7 +586,7 @@ def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Pr
     if template.rejected:
         effect = "The brokers keep their current spec" if serving else "No broker starts"
         message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
-        yield Problem(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, told=True)
+        yield Problem(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, shown_in_ready=True)
     if template.ignored:
         message = f"ignored in spec.pod: {listed(template.ignored)}"
         yield Problem(Reason.POD_FIELDS_IGNORED, message, ready=True, note=True)
@@ -613,7 +617,7 @@ def removals(
                 f"{deadline}. Bring the node back, or if it is powered off, run: kubectl taint node {node} "
                 "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
             )
-            yield Problem(Reason.REBALANCING, message, stalled=True, ready=True, told=True)
+            yield Problem(Reason.REBALANCING, message, stalled=True, ready=True, shown_in_ready=True)
     names = ", ".join(map(blueprint.pod_name, sorted(ids)))
     message = f"waiting for the pods of removed brokers to terminate: {names}"
     if ids.intersection(range(blueprint.cluster.replicas)):

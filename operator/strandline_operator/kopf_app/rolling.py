@@ -135,16 +135,16 @@ class RollingUpdate:
             case Wait(reason):
                 return Progress(done=False, problems=(_problem(reason),))
             case None:
-                self._turns.give_back(cluster)
+                self._turns.release(cluster)
                 return Progress(done=True)
 
     def close(self) -> None:
         """Release this Cluster's turn."""
-        self._turns.give_back(f"{self._namespace}/{self._cluster_name}")
+        self._turns.release(f"{self._namespace}/{self._cluster_name}")
 
     async def _restart(self, restart: Restart) -> Progress:
         metadata = restart.pod["metadata"]
-        if restart.gentle:
+        if restart.use_eviction:
             going = await self._client.evict(self._namespace, metadata["name"], metadata["uid"])
         else:
             going = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
@@ -190,19 +190,19 @@ class Turns:
         self._holders.add(cluster)
         return ""
 
-    def give_back(self, cluster: str) -> None:
+    def release(self, cluster: str) -> None:
         """Release the turn of a Cluster that is finished or deleted."""
         self._holders.discard(cluster)
 
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """Replace this pod now. If `gentle`, use an eviction, which the disruption budget may reject."""
+    """Replace this pod now. If `use_eviction`, use an eviction, which the disruption budget may reject."""
 
     broker_id: int
     pod: Object
     reason: str
-    gentle: bool
+    use_eviction: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,7 +255,7 @@ def next_restart(
         return None
     for one in outdated:
         if not one.ending and (one.idle or not (one.ready or one.broker_id in live)):
-            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), gentle=False)
+            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction=False)
     missing = {*range(replicas)} - {one.broker_id for one in pods if one.ready and not one.ending}
     unready = sorted(missing.intersection(expected))
     if unready:
@@ -272,8 +272,8 @@ def next_restart(
         if not blocking:
             # The budget counts every pod, so it would reject the eviction while any other pod is unready.
             failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
-            gentle = missing | failing_sidecars <= {one.broker_id}
-            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), gentle=gentle)
+            use_eviction = missing | failing_sidecars <= {one.broker_id}
+            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction=use_eviction)
         needing = needing or blocking
     named = ", ".join(needing[:_NAMED])
     return Wait(

@@ -47,7 +47,7 @@ async def grow_volumes(
     if found.enlarge:
         message = f"volumes grow to {found.size}: {names_of(found.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
-    problems = [*await _look_at_unbound(client, blueprint, found.unbound, classes)]
+    problems = [*await _reconcile_unbound(client, blueprint, found.unbound, classes)]
     if found.fixed:
         message = (
             f"the storage class does not let volumes grow to {found.size}: {names_of(found.fixed)}; set "
@@ -60,16 +60,16 @@ async def grow_volumes(
     return tuple(problems)
 
 
-async def _look_at_unbound(
+async def _reconcile_unbound(
     client: KubernetesClient,
     blueprint: Blueprint,
     claims: Sequence[Object],
     classes: Mapping[str, Object | None],
 ) -> list[Problem]:
     """Delete unbound claims of an outdated class, which the StatefulSet recreates, and report missing classes."""
-    lacking = set()
+    missing_classes = set()
     for claim in claims:
-        metadata, asked = claim["metadata"], claim["spec"].get("storageClassName") or ""
+        metadata, class_name = claim["metadata"], claim["spec"].get("storageClassName") or ""
         if is_misplaced(blueprint, claim, classes):
             # The version test protects a claim that was bound in the meantime.
             version = metadata["resourceVersion"]
@@ -80,15 +80,18 @@ async def _look_at_unbound(
                 "removed PersistentVolumeClaim %s/%s: it never got a volume of class %s",
                 blueprint.namespace,
                 metadata["name"],
-                asked,
+                class_name,
             )
-        elif asked and classes.get(asked) is None:
-            lacking.add(asked)
+        elif class_name and classes.get(class_name) is None:
+            missing_classes.add(class_name)
     message = (
         "there is no StorageClass {}: create it, or delete the Cluster with deletionPolicy Retain and apply it with "
         "another className"
     )
-    return [Problem(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True) for name in sorted(lacking)]
+    return [
+        Problem(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True)
+        for name in sorted(missing_classes)
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,8 +143,8 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
 def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Object | None]) -> bool:
     """Return whether an unbound claim has a class that the Cluster does not want, left by an earlier Cluster."""
     wanted = (blueprint.cluster.spec.get("storage") or {}).get("className")
-    asked = claim["spec"].get("storageClassName") or ""
-    return asked != wanted if wanted else bool(asked) and classes.get(asked) is None
+    class_name = claim["spec"].get("storageClassName") or ""
+    return class_name != wanted if wanted else bool(class_name) and classes.get(class_name) is None
 
 
 def names_of(claims: Iterable[Object]) -> str:

@@ -266,7 +266,7 @@ def internal_ports(listeners: tuple[ClientListener, ...]) -> tuple[int, int]:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class RetainedSpec:
     """The existing pod template and ConfigMap data, which are reused if only the operator's version has changed."""
 
     template: dict[str, Any]
@@ -289,7 +289,7 @@ class Blueprint:
     replicas: int
     template_size: str | None = None
     running_image: str = ""
-    kept: Kept | None = None
+    retained: RetainedSpec | None = None
     origin: str = ""
     pods: int = 0
     traffic_policies: Mapping[str, str] = field(default_factory=dict)
@@ -519,11 +519,11 @@ def blueprint_of(
     image = (
         template_image if _is_settled(brokers, staying, template_image) or not before.image else before.image
     )
-    kept = None
+    retained = None
     if before.same_cluster(origin):
         changed = before.settings != origin.settings
         if before.operator != origin.operator and not changed and not first.follows_operator:
-            kept = _kept(existing, observed.get(("ConfigMap", first.config_map)))
+            retained = _retained_spec(existing, observed.get(("ConfigMap", first.config_map)))
         elif changed or before.operator != origin.operator:
             before = replace(before, settings=origin.settings, operator=origin.operator, cause=_BY_OPERATOR)
         origin = replace(before, spec=origin.spec)
@@ -534,7 +534,7 @@ def blueprint_of(
         replicas,
         _template_size(spec),
         running_image=image,
-        kept=kept,
+        retained=retained,
         origin=str(replace(origin, image=image)),
         pods=present,
         traffic_policies=first.traffic_policies,
@@ -578,7 +578,7 @@ def _origin_of(stateful_set: Object, cluster: Cluster, now: Origin) -> Origin:
     return Origin.parse(text) or Origin(observed_generation, now.settings, "-")
 
 
-def _kept(stateful_set: Object, config_map: Object | None) -> Kept | None:
+def _retained_spec(stateful_set: Object, config_map: Object | None) -> RetainedSpec | None:
     if config_map is None:
         return None
     template = stateful_set["spec"]["template"]
@@ -586,8 +586,8 @@ def _kept(stateful_set: Object, config_map: Object | None) -> Kept | None:
     annotations = {
         key: text for key, text in (metadata.get("annotations") or {}).items() if key != _RESTARTED_AT
     }
-    kept = {**template, "metadata": {"labels": metadata.get("labels") or {}, "annotations": annotations}}
-    return Kept(kept, config_map.get("data") or {})
+    retained = {**template, "metadata": {"labels": metadata.get("labels") or {}, "annotations": annotations}}
+    return RetainedSpec(retained, config_map.get("data") or {})
 
 
 def _image(spec: Mapping[str, Any]) -> str:

@@ -58,14 +58,14 @@ OPERATOR_SETTINGS: Final = frozenset(_FIELDS) | {
 }
 
 
-class Chosen(NamedTuple):
+class ChosenSettings(NamedTuple):
     """The accepted settings, and a message for each rejected setting."""
 
     settings: dict[str, Any]
     problems: tuple[str, ...]
 
 
-def chosen_settings(spec: Mapping[str, Any]) -> Chosen:
+def chosen_settings(spec: Mapping[str, Any]) -> ChosenSettings:
     """Read `spec.brokerConfig` of a Cluster."""
     settings: dict[str, Any] = {}
     problems = []
@@ -81,4 +81,4 @@ def chosen_settings(spec: Mapping[str, Any]) -> Chosen:
             problems.append(f"{name}: the operator manages this setting; remove it")
         else:
             settings[key] = parsed
-    return Chosen(settings, tuple(problems))
+    return ChosenSettings(settings, tuple(problems))

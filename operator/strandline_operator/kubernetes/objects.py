@@ -208,8 +208,8 @@ def config_map(blueprint: Blueprint) -> Object:
     # One line per key. A JSON scalar is also valid YAML.
     lines = [f"{key}: {json.dumps(value)}" for key, value in broker_settings(blueprint).items()]
     data = {CONFIG_FILE: "\n".join(lines) + "\n"}
-    if blueprint.kept is not None:
-        data = blueprint.kept.config
+    if blueprint.retained is not None:
+        data = blueprint.retained.config
     return blueprint.object("v1", "ConfigMap", blueprint.config_map, data=data)
 
 
@@ -445,13 +445,15 @@ def stateful_set(blueprint: Blueprint) -> Object:
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
         "selector": {"matchLabels": blueprint.selector()},
-        "template": blueprint.kept.template if blueprint.kept is not None else pod_template(blueprint),
+        "template": blueprint.retained.template
+        if blueprint.retained is not None
+        else pod_template(blueprint),
         "volumeClaimTemplates": [volume_claim_template(blueprint)],
     }
-    made = blueprint.object("apps/v1", "StatefulSet", blueprint.set_name, spec=spec)
+    built = blueprint.object("apps/v1", "StatefulSet", blueprint.set_name, spec=spec)
     if blueprint.origin:
-        made["metadata"]["annotations"][ANNOTATION_ORIGIN] = blueprint.origin
-    return made
+        built["metadata"]["annotations"][ANNOTATION_ORIGIN] = blueprint.origin
+    return built
 
 
 def volume_claim_template(blueprint: Blueprint) -> Object:

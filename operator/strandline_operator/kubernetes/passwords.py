@@ -26,7 +26,12 @@ from strandline_broker.cluster.model import (
     new_secret,
 )
 from strandline_broker.cluster.store import Conflict, Invalid
-from strandline_operator.controller.user_passwords import CA_KEY, Connection, Kept, TakenError
+from strandline_operator.controller.user_passwords import (
+    CA_KEY,
+    Connection,
+    ForeignSecretError,
+    StoredPassword,
+)
 from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, SCRAM, client_listeners
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -55,29 +60,31 @@ class SecretPasswords:
         """See `Passwords.place`."""
         return f"Secret {user.name}"
 
-    async def look(self, user: User) -> Kept | None:
-        """See `Passwords.look`."""
+    async def metadata_of(self, user: User) -> StoredPassword | None:
+        """See `Passwords.metadata_of`."""
         with _as_store_error(user):
             found = await self._client.metadata("Secret", user.meta.namespace, user.name)
         if found is None:
             return None
         if not any(owner.get("uid") == user.uid for owner in found["metadata"].get("ownerReferences") or ()):
-            raise TakenError(
+            raise ForeignSecretError(
                 f"Secret {user.name} was not made for this User, and stays as it is: remove it, or choose another name for "
                 "the User"
             )
-        return _kept(found)
+        return _stored_password(found)
 
     async def read(self, user: User) -> str:
         """See `Passwords.read`."""
-        if await self.look(user) is None:
+        if await self.metadata_of(user) is None:
             return ""
         with _as_store_error(user):
             found = await self._client.get("Secret", user.meta.namespace, user.name)
         text = ((found or {}).get("data") or {}).get("password", "")
         return base64.b64decode(text).decode(errors="replace").rstrip("\r\n")
 
-    async def write(self, user: User, values: Mapping[str, str], settings: str, old: Kept | None) -> Kept:
+    async def write(
+        self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
+    ) -> StoredPassword:
         """See `Passwords.write`."""
         data = {name: base64.b64encode(text.encode()).decode() for name, text in values.items()}
         secret = new_secret(user.name, data)
@@ -108,7 +115,7 @@ class SecretPasswords:
                 stored = await self._client.merge("Secret", user.meta.namespace, user.name, patch)
         if stored is None:
             raise Conflict("Secret", user.name, ())
-        return _kept(stored)
+        return _stored_password(stored)
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
         """See `Passwords.ca_certificate`. Without `ca.crt`, a self-signed certificate in `tls.crt` is the CA."""
@@ -138,13 +145,13 @@ def _certificates(encoded: str) -> list[x509.Certificate]:
 def _as_store_error(user: User) -> Iterator[None]:
     try:
         yield
-    except ApiRejection as refusal:
-        if refusal.code in (404, 409):
+    except ApiRejection as rejection:
+        if rejection.code in (404, 409):
             raise Conflict("Secret", user.name, ()) from None
-        raise Invalid(str(refusal)) from None
+        raise Invalid(str(rejection)) from None
 
 
-def _kept(secret: Object) -> Kept:
+def _stored_password(secret: Object) -> StoredPassword:
     metadata = secret["metadata"]
     settings = (metadata.get("annotations") or {}).get(ANNOTATION_SETTINGS, "")
-    return Kept(f"{metadata['uid']}/{metadata['resourceVersion']}", settings)
+    return StoredPassword(f"{metadata['uid']}/{metadata['resourceVersion']}", settings)

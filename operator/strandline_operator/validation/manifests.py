@@ -89,15 +89,15 @@ class FolderContent:
         """Files with a problem, whose contents are therefore not fully known."""
         return {problem.file for problem in self.problems}
 
-    def add(self, other: FolderContent, *, same_again: bool = False) -> None:
+    def add(self, other: FolderContent, *, allow_identical: bool = False) -> None:
         """Merge the content of another file or directory.
 
-        A second declaration of an object is a problem. With `same_again`, identical declarations are allowed.
+        A second declaration of an object is a problem. With `allow_identical`, identical declarations are allowed.
         """
         for document in other.documents:
             first = self._declared.setdefault(document.key, document)
             if first is not document:
-                if same_again and first.object == document.object:
+                if allow_identical and first.object == document.object:
                     continue
                 why = f"is declared in {first.file} too; keep one of them"
                 self.problems.append(Problem(why, "", " ".join(document.key), document.file))
@@ -108,12 +108,12 @@ class FolderContent:
         self.namespaces |= other.namespaces
         self.unclear |= other.unclear
 
-    def skipped(self, most: int = 20) -> Iterator[str]:
-        """Yield a message for each of the first `most` skipped items, and then the number of the others."""
-        for line in self.foreign[:most]:
+    def skipped(self, limit: int = 20) -> Iterator[str]:
+        """Yield a message for each of the first `limit` skipped items, and then the number of the others."""
+        for line in self.foreign[:limit]:
             yield visible(f"skipped {line}")
-        if len(self.foreign) > most:
-            yield f"skipped {len(self.foreign) - most} more that are not strandline.io objects"
+        if len(self.foreign) > limit:
+            yield f"skipped {len(self.foreign) - limit} more that are not strandline.io objects"
 
 
 def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -220,8 +220,8 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
     content = FolderContent()
     raw = data.encode() if isinstance(data, str) else data
     # Removing NUL bytes also finds the group name in UTF-16.
-    ours = GROUP.encode() in raw.replace(b"\0", b"")
-    if in_folder and not ours and len(raw) > _LONG_BYTES:
+    mentions_group = GROUP.encode() in raw.replace(b"\0", b"")
+    if in_folder and not mentions_group and len(raw) > _LONG_BYTES:
         content.foreign.append(f"{file}: too large for a manifest, and does not name {GROUP}")
         return content
     if len(raw) > MAX_FILE_BYTES:
@@ -231,7 +231,7 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
         text = decode(raw)
         documents = load_documents(text)
     except TextError as error:
-        if in_folder and not ours:
+        if in_folder and not mentions_group:
             content.foreign.append(f"{file}: not a manifest ({error})")
             content.unclear.add(file)
         else:
@@ -334,10 +334,10 @@ class _LineFinder:
         return line
 
 
-Known = dict[Path, tuple[Signature, FolderContent]]
+FileCache = dict[Path, tuple[Signature, FolderContent]]
 
 
-def load_path(path: Path, known: Known | None = None) -> FolderContent:
+def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
     """Load a manifest file, or all manifests under a directory in path order. Hidden files are skipped.
 
     If two documents declare the same object, the problem is reported for the later one. `known` caches results between
@@ -445,5 +445,5 @@ def combined(contents: Iterable[FolderContent]) -> FolderContent:
     """Merge the contents of files and directories, which may overlap."""
     content = FolderContent()
     for part in contents:
-        content.add(part, same_again=True)
+        content.add(part, allow_identical=True)
     return content

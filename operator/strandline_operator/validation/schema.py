@@ -344,7 +344,7 @@ def _list_key(item: Any, schema: Schema) -> tuple[Any, ...]:
 def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -> Iterator[Problem]:
     expression = rule["rule"]
     if rule.get("optionalOldSelf"):
-        expression = with_optional(expression, is_there=has_old)
+        expression = with_optional(expression, has_value=has_old)
     elif not has_old and _OLD_SELF.search(expression):
         return
     where = path + rule.get("fieldPath", "")
@@ -359,9 +359,9 @@ def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -
 
 
 @cache
-def with_optional(expression: str, *, is_there: bool) -> str:
+def with_optional(expression: str, *, has_value: bool) -> str:
     """Rewrite a rule with `optionalOldSelf`, so that `oldSelf` becomes a CEL optional with or without a value."""
-    return _OLD_SELF.sub("optional.of(oldSelf)" if is_there else "optional.none()", expression)
+    return _OLD_SELF.sub("optional.of(oldSelf)" if has_value else "optional.none()", expression)
 
 
 def evaluate(expression: str, bindings: Mapping[str, Any]) -> Any:

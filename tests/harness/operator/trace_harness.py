@@ -400,7 +400,9 @@ class Trace:
             else:
                 self.inventory.put_slice(name, new, graces.get(name))
         self.known = objects
-        kept = replace(world, topics=self.inventory.topics, sets=self.inventory.sets, kept=self.inventory)
+        kept = replace(
+            world, topics=self.inventory.topics, sets=self.inventory.sets, shared_inventory=self.inventory
+        )
         decision = decide(world)
         assert self.decider.decide(kept) == decision
         return decision

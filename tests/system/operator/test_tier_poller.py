@@ -105,7 +105,7 @@ class Brokers:
 
     async def look(self) -> TopicBytes | None:
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=0.3)) as session:
-            await self.poller.look(session)
+            await self.poller.poll(session)
         return self.figures[-1].get(self.part.topic_id)
 
 
@@ -158,7 +158,7 @@ def test_a_topic_without_a_bucket_has_a_size() -> None:
 def test_a_broker_that_does_not_answer_leaves_what_was_known(
     handler: Handler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tier_poller, "MAX_ANSWER_BYTES", 2000)
+    monkeypatch.setattr(tier_poller, "MAX_RESPONSE_BYTES", 2000)
 
     async def scenario() -> None:
         three = Brokers(0, 1)

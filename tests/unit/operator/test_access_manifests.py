@@ -112,7 +112,7 @@ def test_a_user_that_is_deleted_after_its_cluster_is_revoked():
         await store.create(USER, bob)
         orphans = Orphans(client, lambda _: store, EventPoster(client, lambda: 0), random.Random(1))
         running = asyncio.create_task(orphans.run())
-        orphans.look_at("shop", "shop", "demo")
+        orphans.enqueue("shop", "shop", "demo")
         async with asyncio.timeout(10):
             while not (await store.get(USER, "bob")).get("status"):
                 await asyncio.sleep(0.01)

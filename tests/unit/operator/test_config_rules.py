@@ -31,7 +31,7 @@ def test_the_definitions_have_the_rules_of_the_table(kind: str) -> None:
 
 def holds(expression: str, config: dict[str, str]) -> bool:
     # An evaluation error fails the test, because the API server would show it instead of the rule's message.
-    return evaluate(with_optional(expression, is_there=False), {"self": config}) is True
+    return evaluate(with_optional(expression, has_value=False), {"self": config}) is True
 
 
 @pytest.mark.parametrize("kind", TABLES)
@@ -70,7 +70,7 @@ def test_what_one_topic_shows(config: dict[str, Any], expected: list[str]) -> No
 def test_what_is_stored_already_can_stay() -> None:
     unknown = {"retention.sm": "1", "segment.ms": "soon"}
     for rule in rules(TABLES["Topic"]):
-        expression = with_optional(rule["rule"], is_there=True)
+        expression = with_optional(rule["rule"], has_value=True)
         assert evaluate(expression, {"self": unknown, "oldSelf": unknown}) is True
     stored = {"config": {"retention.sm": "1"}}
     assert not list(config_problems("Topic", {**stored, "partitions": 2}, stored))

@@ -127,7 +127,7 @@ def test_a_change_costs_the_same_however_many_topics_there_are() -> None:
         inventory, decider = many(topics), Decider()
 
         def now() -> World:
-            return replace(world(6), topics=inventory.topics, sets=inventory.sets, kept=inventory)
+            return replace(world(6), topics=inventory.topics, sets=inventory.sets, shared_inventory=inventory)
 
         assert not decider.decide(now()).actions
         slice_ = inventory.by_id[UUID(int=3)].head
@@ -150,7 +150,9 @@ def test_statuses_that_wait_for_their_turn_are_not_worked_out_again() -> None:
     def cost_of_another_pass(topics: int) -> int:
         inventory, decider = many(topics), Decider()
         sizes = {sets.topic_id: TopicBytes(1 << 20) for sets in inventory.sets}
-        now = replace(world(6), topics=inventory.topics, sets=inventory.sets, kept=inventory, tiers=sizes)
+        now = replace(
+            world(6), topics=inventory.topics, sets=inventory.sets, shared_inventory=inventory, tiers=sizes
+        )
         first = decider.decide(now)
         assert sum(status.patch.kind == TOPIC for status in first.statuses) == topics
         cost, again = count_calls(lambda: decider.decide(now))
@@ -167,13 +169,13 @@ def test_statuses_that_wait_for_their_turn_are_not_worked_out_again() -> None:
 
 def test_statuses_of_topics_that_waited_come_afterwards_and_that_of_the_cluster_at_once() -> None:
     inventory, decider = many(3), Decider()
-    now = replace(world(6), topics=inventory.topics, sets=inventory.sets, kept=inventory)
+    now = replace(world(6), topics=inventory.topics, sets=inventory.sets, shared_inventory=inventory)
     decider.decide(now)
     now = replace(now, tiers={sets.topic_id: TopicBytes(1 << 20) for sets in inventory.sets})
 
     def written(now: World) -> list[str]:
         decision = decider.decide(now)
-        assert decision == decide(replace(now, kept=None))
+        assert decision == decide(replace(now, shared_inventory=None))
         return sorted(status.patch.name for status in decision.statuses)
 
     waiting = replace(now, defer_topic_statuses=True)

@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.placement import Load, assign_replicas
 from strandline_operator.controller import planner
-from strandline_operator.controller.planner import NO_SIZES, Sizes, Wish, plan
+from strandline_operator.controller.planner import NO_SIZES, Objective, Sizes, plan
 
 GIB = 1 << 30
 
@@ -86,58 +86,58 @@ def leaders_of(sets: Sequence[PartitionSet]) -> Counter[int]:
 
 def test_new_brokers_get_their_share_and_no_more_moves_than_that() -> None:
     sets = [topic("orders", *[(n % 3, (n + 1) % 3, (n + 2) % 3) for n in range(20)])]
-    found = plan(sets, Wish(brokers(*range(5))), stored(sets, GIB))
+    found = plan(sets, Objective(brokers(*range(5))), stored(sets, GIB))
     after = carried_out(sets, found.moves)
     assert set(replicas_of(after).values()) == {12}
     assert set(leaders_of(after).values()) == {4}
     assert found.to_copy == 24 * GIB
     assert (found.spread_before, found.spread_after) == (100, 0)
-    again = plan(after, Wish(brokers(*range(5))), stored(sets, GIB))
+    again = plan(after, Objective(brokers(*range(5))), stored(sets, GIB))
     assert (again.moves, again.remark) == ((), "0 moves: imbalance is 0 %, limit 10 %")
 
 
 def test_brokers_that_leave_are_emptied_together_and_nothing_else_moves() -> None:
     sets = [topic("orders", (0, 1, 2), (1, 3, 4), (2, 4, 0), (3, 0, 1), (4, 2, 3))]
-    found = plan(sets, Wish(brokers(0, 1, 2), frozenset({3, 4}), spread=False), stored(sets, GIB))
+    found = plan(sets, Objective(brokers(0, 1, 2), frozenset({3, 4}), spread=False), stored(sets, GIB))
     after = carried_out(sets, found.moves)
     assert replicas_of(after) == {0: 5, 1: 5, 2: 5}
     assert found.to_copy == 6 * GIB
     assert [move.partition for move in found.moves] == [1, 2, 3, 4]
     assert {move.reason for move in found.moves} == {"broker 3 is emptied", "broker 4 is emptied"}
-    again = plan(after, Wish(brokers(0, 1, 2), frozenset({3, 4}), spread=False))
+    again = plan(after, Objective(brokers(0, 1, 2), frozenset({3, 4}), spread=False))
     assert again.remark == "0 moves: nothing is on brokers 3 and 4"
 
 
 def test_a_factor_above_the_remaining_brokers_is_refused_before_anything_moves() -> None:
     sets = [topic("orders", (0, 1, 2)), topic("users", (2,)), topic("__consumer_offsets", (1, 2, 0))]
-    wish = Wish(brokers(0, 1), frozenset({2}), spread=False)
+    wish = Objective(brokers(0, 1), frozenset({2}), spread=False)
     found = plan(sets, wish)
     assert found.moves == ()
-    assert found.refusals == (
+    assert found.rejections == (
         "topic orders has 3 replicas, but only 2 brokers remain: lower spec.replicas of the Topic, or keep more brokers",
     )
     # With two replicas, which are made first, it can be done; __consumer_offsets gets as many as there are.
     found = plan(sets, wish, NO_SIZES, {sets[0].topic_id: 2})
-    assert found.refusals == ()
+    assert found.rejections == ()
     assert [(m.topic, m.after) for m in found.moves] == [("__consumer_offsets", (1, 0)), ("users", (0,))]
 
 
 def test_volumes_without_room_are_refused_with_what_is_missing() -> None:
     sets = [topic("orders", (2,), (2,), (2,))]
     sizes = replace(stored(sets, 2 * GIB), free={0: 3 * GIB, 1: GIB})
-    found = plan(sets, Wish(brokers(0, 1), frozenset({2}), spread=False), sizes)
+    found = plan(sets, Objective(brokers(0, 1), frozenset({2}), spread=False), sizes)
     assert found.moves == ()
-    assert len(found.refusals) == 1
-    assert "broker 0 lacks" in found.refusals[0] or "broker 1 lacks" in found.refusals[0]
+    assert len(found.rejections) == 1
+    assert "broker 0 lacks" in found.rejections[0] or "broker 1 lacks" in found.rejections[0]
     enough = replace(sizes, free={0: 4 * GIB, 1: 2 * GIB})
-    assert plan(sets, Wish(brokers(0, 1), frozenset({2}), spread=False), enough).refusals == ()
+    assert plan(sets, Objective(brokers(0, 1), frozenset({2}), spread=False), enough).rejections == ()
 
 
 def test_copies_leave_a_shared_machine_as_soon_as_there_is_another() -> None:
     sets = [topic("orders", (0, 1), (1, 0))]
-    shared = plan(sets, Wish(brokers(0, 1, on_each=2)))
+    shared = plan(sets, Objective(brokers(0, 1, on_each=2)))
     assert (shared.moves, shared.shared_nodes) == ((), 2)
-    found = plan(sets, Wish(brokers(0, 1, 2, on_each=2)))
+    found = plan(sets, Objective(brokers(0, 1, 2, on_each=2)))
     assert found.shared_nodes == 0
     assert {move.reason for move in found.moves} == {"two copies on machine n0"}
 
@@ -151,7 +151,7 @@ def test_a_plan_leaves_out_what_moves_already_and_deleted_topics() -> None:
             "waiting", (0,), partitions=(PartitionState((0,), (ReplicaRef(0, 1),), leader=0, target=(4,)),)
         ),
     ]
-    found = plan(sets, Wish(brokers(0, 1, 2, 3), frozenset({4}), spread=False), stored(sets, GIB))
+    found = plan(sets, Objective(brokers(0, 1, 2, 3), frozenset({4}), spread=False), stored(sets, GIB))
     assert [(m.topic, m.before, m.after) for m in found.moves] == [("waiting", (4,), (0,))]
     assert found.to_copy == 0, "where its records are"
 
@@ -159,7 +159,7 @@ def test_a_plan_leaves_out_what_moves_already_and_deleted_topics() -> None:
 def test_what_does_not_fit_into_one_plan_comes_in_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planner, "MOVES_MAX", 7)
     sets = [topic("orders", *[(n % 2,) for n in range(60)])]
-    wish, count = Wish(brokers(*range(4))), 0
+    wish, count = Objective(brokers(*range(4))), 0
     first = plan(sets, wish)
     assert (len(first.moves), first.later) == (7, 23)
     assert first.remark == "the first 7 of 30 moves; the next plan has more of them"
@@ -171,7 +171,7 @@ def test_what_does_not_fit_into_one_plan_comes_in_the_next(monkeypatch: pytest.M
 
 
 @st.composite
-def worlds(draw: st.DrawFn) -> tuple[list[PartitionSet], Sizes, Wish]:
+def worlds(draw: st.DrawFn) -> tuple[list[PartitionSet], Sizes, Objective]:
     """Topics of any sizes on some brokers; some of those leave, others are new, several share a machine or a rack."""
     count = draw(st.integers(1, 8))
     everybody = brokers(
@@ -193,7 +193,7 @@ def worlds(draw: st.DrawFn) -> tuple[list[PartitionSet], Sizes, Wish]:
         for number in range(len(placed)):
             sizes[f"t{index}", number] = draw(st.integers(0, 20)) * GIB
     known = draw(st.booleans())
-    wish = Wish(
+    wish = Objective(
         tuple(b for b in everybody if b.broker_id not in emptied), emptied, cordoned, draw(st.booleans())
     )
     return sets, Sizes(sizes, sizes, {}, {}) if known else NO_SIZES, wish
@@ -210,13 +210,13 @@ def together(replicas: Sequence[int], known: Mapping[int, BrokerIdentity]) -> tu
 
 @examples(200)
 @given(worlds())
-def test_rules_of_every_plan(world: tuple[list[PartitionSet], Sizes, Wish]) -> None:
+def test_rules_of_every_plan(world: tuple[list[PartitionSet], Sizes, Objective]) -> None:
     sets, sizes, wish = world
     found = plan(sets, wish, sizes)
     assert plan(sets[::-1], replace(wish, brokers=wish.brokers[::-1]), sizes) == found, (
         "the same for everybody"
     )
-    if found.refusals:
+    if found.rejections:
         assert found.moves == ()
         return
     after = carried_out(sets, found.moves)
@@ -245,7 +245,7 @@ def test_rules_of_every_plan(world: tuple[list[PartitionSet], Sizes, Wish]) -> N
 @examples(60)
 @given(worlds(), st.integers(1, 5))
 def test_plans_that_follow_one_another_come_to_an_end(
-    world: tuple[list[PartitionSet], Sizes, Wish], most: int
+    world: tuple[list[PartitionSet], Sizes, Objective], most: int
 ) -> None:
     sets, sizes, wish = world
     with pytest.MonkeyPatch.context() as patch:
@@ -256,7 +256,7 @@ def test_plans_that_follow_one_another_come_to_an_end(
             sets = carried_out(sets, found.moves)
             moves += len(found.moves)
             assert moves <= 3 * len(whole.moves) + 10, "they go round in circles"
-    assert found.refusals == whole.refusals
+    assert found.rejections == whole.rejections
     assert found.later == 0
 
 
@@ -278,7 +278,7 @@ def test_alike_partitions_spread_evenly_with_as_few_copies_as_can_be(
         for replicas in placed:
             load.count(replicas)
         sets.append(topic(f"t{index}", *placed))
-    wish = Wish(brokers(*range(old + new)))
+    wish = Objective(brokers(*range(old + new)))
     found = plan(sets, wish, stored(sets, 3 * GIB))
     after = carried_out(sets, found.moves)
     held, leaders = replicas_of(after), leaders_of(after)
@@ -294,7 +294,7 @@ def test_alike_partitions_spread_evenly_with_as_few_copies_as_can_be(
 
 def test_after_a_plan_no_broker_has_one_successor_for_all_that_it_leads() -> None:
     sets = [topic("t", *assign_replicas(100, 3, brokers(0, 1, 2)))]
-    after = Load.of(carried_out(sets, plan(sets, Wish(brokers(*range(5))), stored(sets, GIB)).moves))
+    after = Load.of(carried_out(sets, plan(sets, Objective(brokers(*range(5))), stored(sets, GIB)).moves))
     for leader in range(5):
         successions = [after.successions[leader, other] for other in range(5) if other != leader]
         assert max(successions) <= 0.55 * sum(successions), successions

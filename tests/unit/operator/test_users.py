@@ -37,7 +37,7 @@ from strandline_operator.cli import client_settings as settings_file
 from strandline_operator.cli import passwords as files
 from strandline_operator.cli.passwords import FolderPasswords
 from strandline_operator.controller import users as module
-from strandline_operator.controller.user_passwords import Connection, Kept, client_settings
+from strandline_operator.controller.user_passwords import Connection, StoredPassword, client_settings
 from strandline_operator.controller.users import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
@@ -95,7 +95,7 @@ class Bench:
     async def until(self, condition: Callable[[], Awaitable[object]]) -> None:
         async with asyncio.timeout(20):
             while not await condition():
-                self.keeper.look_again()
+                self.keeper.request_pass()
                 await asyncio.sleep(0.005)
 
     async def said(self, name: str, store: SqliteStore | None = None) -> str:
@@ -189,7 +189,7 @@ def test_a_user_gets_a_password_and_brokers_its_credentials(caplog: pytest.LogCa
             assert password not in str(await b.store.list(kind))
         before = list(b.api.writes), await read_credentials(b.store, "demo")
         for _ in range(3):
-            b.keeper.look_again()
+            b.keeper.request_pass()
             await asyncio.sleep(0.01)
         assert (b.api.writes, await read_credentials(b.store, "demo")) == before, "nothing is written again"
         assert password not in caplog.text
@@ -309,7 +309,7 @@ def test_users_beside_their_application_belong_to_a_cluster_that_allows_it() -> 
 
 
 def test_nothing_is_removed_because_a_namespace_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_FIRST_LOOK_S", 0.01)
+    monkeypatch.setattr(module, "_FIRST_LIST_TIMEOUT_S", 0.01)
 
     async def scenario(b: Bench) -> None:
         await b.declare_in_apps("alice", authorization={"type": "simple", "acls": [ORDERS]})
@@ -382,13 +382,13 @@ def test_access_rules_follow_the_user() -> None:
 def test_a_right_ends_before_anybody_looks_after_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(b: Bench) -> None:
         seen: list[tuple[bool, bool]] = []
-        look = b.keeper._passwords.look
+        look = b.keeper._passwords.metadata_of
 
-        async def looked(user: User) -> Kept | None:
+        async def looked(user: User) -> StoredPassword | None:
             seen.append((bool(user.acls), bool(await b.rules())))
             return await look(user)
 
-        monkeypatch.setattr(b.keeper._passwords, "look", looked)
+        monkeypatch.setattr(b.keeper._passwords, "metadata_of", looked)
         await b.declare("alice", authorization={"type": "simple", "acls": [ORDERS]})
         await b.until_said("alice", "True Ready")
         uid = (await b.store.get(USER, "alice"))["metadata"]["uid"]

@@ -330,7 +330,7 @@ def test_too_many_manifests_are_refused_before_one_is_read(
 
 def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "a.yaml").write_text(GOOD % "a")
-    known: manifests.Known = {}
+    known: manifests.FileCache = {}
     before = load_path(tmp_path, known).documents
     (tmp_path / "b.yaml").write_text(GOOD % "b")
     read: list[str] = []

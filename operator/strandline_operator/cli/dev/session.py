@@ -241,7 +241,7 @@ class DevSession:
     async def _get_ready(self, topics: Sequence[str]) -> None:
         """Wait for a restore, the brokers and the topics. Then print `ready` and show the table."""
         view = self.controller.view
-        await view.wait_until(lambda seen: seen.state is not None and _has_topics(seen, topics))
+        await view.wait_until(lambda view: view.state is not None and _has_topics(view, topics))
         if view.state is not None and view.state.restoring:
             from strandline_operator.cli.dev.restore import restore
 
@@ -266,7 +266,7 @@ class DevSession:
             self._background.keep(live_table)
         while True:
             await view.wait_until(
-                lambda seen: self._all_brokers_run(seen) and self._numbers() != self._announced
+                lambda view: self._all_brokers_run(view) and self._broker_ids() != self._announced
             )
             self._announce_ready()
 
@@ -279,7 +279,7 @@ class DevSession:
             click.echo(f"see the cluster at http://{host}:{page.port}/", err=True)
         click.echo(f"ready bootstrap={self.bootstrap}")
         sys.stdout.flush()
-        self._announced = self._numbers()
+        self._announced = self._broker_ids()
 
     async def _keep_reserves(self) -> None:
         """Keep disk space in reserve, because freeing a full disk requires writes to the store."""
@@ -308,13 +308,13 @@ class DevSession:
     @property
     def bootstrap(self) -> str:
         """The bootstrap addresses of the brokers that are not leaving."""
-        return ",".join(process.address for process in self.supervisor.processes if self._is_to_stay(process))
+        return ",".join(process.address for process in self.supervisor.processes if self._is_staying(process))
 
-    def _is_to_stay(self, process: BrokerProcess) -> bool:
+    def _is_staying(self, process: BrokerProcess) -> bool:
         cluster = self.controller.view.cluster
         return cluster is None or process.broker_id < cluster.replicas
 
-    def _numbers(self) -> list[int]:
+    def _broker_ids(self) -> list[int]:
         return [process.broker_id for process in self.supervisor.processes]
 
     async def _follow_replicas(self) -> None:
@@ -357,7 +357,7 @@ class DevSession:
                 break
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)
-        self.controller.report_present(self._numbers())
+        self.controller.report_present(self._broker_ids())
         problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, stalled=True),) if problem else ()
         self.controller.report_platform(self.bootstrap, problems)
         if problem and problem != self._start_error:
@@ -386,7 +386,7 @@ class DevSession:
         if not self._ready:
             quick = self._failed_starts.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
             self._failed_starts[process.broker_id] = quick
-            if self._is_to_stay(process) and (code == _USAGE_ERROR or quick >= MAX_FAILED_STARTS):
+            if self._is_staying(process) and (code == _USAGE_ERROR or quick >= MAX_FAILED_STARTS):
                 log = self._options.data_dir.log_file(process.broker_id)
                 tail = self._options.data_dir.log_tail(process.broker_id)
                 self._fail(f"broker {process.broker_id} does not start ({how}); the end of {log}:\n{tail}")

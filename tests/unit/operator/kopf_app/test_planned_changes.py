@@ -202,5 +202,5 @@ def test_a_removed_pod_on_a_dead_node_is_reported_with_the_remedy():
 
     assert not first(0).stalled
     assert first(60_000).stalled
-    assert first(60_000).told
+    assert first(60_000).shown_in_ready
     assert "kubectl taint node n1 " in first(60_000).message

@@ -195,7 +195,7 @@ def test_nothing_is_erased_for_a_cluster_that_is_not_being_deleted() -> None:
 
 def test_an_erasure_that_does_not_end_lets_the_object_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deletion, "DEADLINE_S", 0.1)
-    monkeypatch.setattr(deletion, "_LOOK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(deletion, "_POLL_INTERVAL_S", 0.01)
     api = FakeApi()
     cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
     labels = {"labels": {"strandline.io/cluster": "demo"}, "name": "demo-broker-0"}
@@ -223,8 +223,8 @@ def test_topics_without_a_cluster_say_so_and_can_be_deleted() -> None:
         await store.delete_if(TOPIC, "held", uid=made["metadata"]["uid"])
         await api.put(f"{OURS}/clusters/demo", {"metadata": {"name": "demo"}})
         task = asyncio.create_task(orphans.run())
-        orphans.look_at("shop", "shop", "gone")
-        orphans.look_at("shop", "shop", "demo")
+        orphans.enqueue("shop", "shop", "gone")
+        orphans.enqueue("shop", "shop", "demo")
         while len(topics := (await store.list(TOPIC))[0]) == 3 or not topics[0].get("status"):
             await asyncio.sleep(0.01)
         lonely, served = topics
@@ -258,7 +258,7 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
             await api.put(f"{OURS}/clusters/{name}", cluster)
         task = asyncio.create_task(orphans.run())
         for name in ("open", "demo", "gone"):
-            orphans.look_at("apps", "shop", name)
+            orphans.enqueue("apps", "shop", name)
         while not (await store.get(USER, "carol")).get("status"):
             await asyncio.sleep(0.01)
         said = [(await store.get(USER, name)).get("status") for name in ("alice", "bob", "carol")]

@@ -203,7 +203,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
             assert before is not None
             await b.respec(flush="Replicated")
             await b.until(lambda: b.controller.view.cluster and b.controller.view.cluster.flush_replicated)
-            b.loop._show(Blueprint(before, "shop", SETTINGS, 2), {}, ())
+            b.loop._report_status(Blueprint(before, "shop", SETTINGS, 2), {}, ())
             assert "Applying" in [problem.reason for problem in b.controller._platform.outside]
 
     virtual_run.run(scenario())
@@ -287,7 +287,7 @@ SECRETS = "/api/v1/namespaces/shop/secrets"
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Look again at once for what people or the API server are awaited for."""
-    for name in ("_IMPATIENT_S", "_AWAITING_S", "_REFUSED_FLOOR_S"):
+    for name in ("_FAST_POLL_S", "_SLOW_POLL_S", "_MIN_REJECTION_DELAY_S"):
         monkeypatch.setattr(resources, name, 0.01)
 
 
@@ -476,7 +476,7 @@ def test_clusters_follow_the_operator_a_few_at_a_time() -> None:
     assert turns.take("shop/a") == ""
     assert turns.take("shop/a") == ""
     assert turns.take("shop/b") == "shop/a"
-    turns.give_back("shop/a")
+    turns.release("shop/a")
     assert turns.take("shop/b") == ""
 
 

@@ -109,9 +109,9 @@ def test_nothing_else_takes_a_broker_its_pod_its_volume_or_its_place() -> None:
         "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
         "handlers.delete": "the same",
         "resources._apply_stateful_set": "as many places as `broker_count` says",
-        "resources._carry_out": "kinds of `plan.REMOVABLE`",
+        "resources._execute": "kinds of `plan.REMOVABLE`",
         "rolling._restart": "a pod whose place stays, so that it comes back",
-        "volumes._look_at_unbound": "a claim that never got a volume",
+        "volumes._reconcile_unbound": "a claim that never got a volume",
     }
     found = set()
     for path in Path(resources.__file__).parent.glob("*.py"):

@@ -222,7 +222,7 @@ def test_a_spread_constraint_does_not_make_its_label_a_rack():
 
 def test_an_upgrade_that_grants_permissions_keeps_the_pod_template():
     upgraded = replace(SETTINGS, image="example.org/strandline:2.0.0", **EVERYTHING)
-    assert blueprint_of(cluster_of({}), "shop", upgraded, observed_after({}), []).kept is not None
+    assert blueprint_of(cluster_of({}), "shop", upgraded, observed_after({}), []).retained is not None
 
 
 def test_unset_permissions_mean_no():

@@ -91,7 +91,7 @@ def test_the_first_outdated_broker_is_restarted_when_all_are_ready() -> None:
     outcome = next_restart(stateful_set(), pods, [topic((0, 1, 2))], LIVE)
     assert chosen(outcome) == 1
     assert isinstance(outcome, Restart)
-    assert outcome.gentle
+    assert outcome.use_eviction
 
 
 @pytest.mark.parametrize("missing", BROKERS)
@@ -121,7 +121,7 @@ def test_a_pod_in_which_nothing_runs_is_replaced_at_any_time() -> None:
     outcome = next_restart(stateful_set(), pods, [], LIVE)
     assert chosen(outcome) == 2
     assert isinstance(outcome, Restart)
-    assert not outcome.gentle
+    assert not outcome.use_eviction
 
 
 def test_a_broker_that_partitions_need_is_left_alone_and_they_are_named() -> None:
@@ -155,7 +155,7 @@ def test_a_broker_that_leaves_or_found_no_machine_holds_up_nobody() -> None:
     outcome = next_restart(stateful_set(), pods, [topic((0, 1, 2))], LIVE, expected={0, 1})
     assert chosen(outcome) == 1
     assert isinstance(outcome, Restart)
-    assert not outcome.gentle, "the disruption budget counts the broker that is not ready"
+    assert not outcome.use_eviction, "the disruption budget counts the broker that is not ready"
     pods[1] = pod(1, "new")
     outcome = next_restart(stateful_set(), pods, [topic((0, 1, 2))], LIVE, expected={0, 1})
     assert chosen(outcome) == 2, "it is restarted, too, and last"
