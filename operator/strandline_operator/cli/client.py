@@ -453,7 +453,7 @@ def is_error(future: Future[Any], *codes: int) -> bool:
 
 def explain(error: KafkaError) -> str:
     """Return the text of a Kafka error, with the next step if there is one."""
-    text = error.str().removeprefix("Broker: ").removeprefix("Local: ").rstrip(".")
+    text = re.sub(r"^(FindCoordinator response error: )?(Broker: |Local: )?", "", error.str()).rstrip(".")
     step = _NEXT_STEPS.get(error.name()) or denials.advice(error.name(), text)
     return f"{text}; {step}" if step else text
 

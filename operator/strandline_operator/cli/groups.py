@@ -73,7 +73,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             "type": known[name].type,
             "state": known[name].state,
             "topics": list(lags.get(name, ())),
-            "lag": sum(lags[name].values()) if name in lags else None,
+            "lag": sum(filter(None, lags[name].values())) if name in lags else None,
         }
         for name in chosen
     ]

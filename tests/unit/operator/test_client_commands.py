@@ -12,7 +12,8 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 
 from strandline_operator.cli import main
-from strandline_operator.cli.client import Target
+from strandline_operator.cli.admin import groups
+from strandline_operator.cli.client import Target, explain
 from strandline_operator.cli.positions import Kind, Position, parse
 from strandline_operator.cli.produce import InputError, parse_json, read_lines
 from strandline_operator.cli.topic_contents import describe_retention
@@ -243,3 +244,17 @@ def test_a_broker_that_is_not_where_it_says_is_named() -> None:
 )
 def test_retention_is_described(settings: dict[str, str], text: str) -> None:
     assert describe_retention(settings) == text
+
+
+def test_the_lag_of_an_offline_topic_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    committed = {("offline", 0): 1, ("partly", 0): 1, ("partly", 1): 1}
+    monkeypatch.setattr(groups, "committed_offsets", lambda *_: {"g": committed})
+    monkeypatch.setattr(groups, "_end_offsets", lambda *_: {("partly", 0): 5})
+    monkeypatch.setattr(groups, "lags", lambda *_: {(("partly", 0), 1): 4})
+    group = groups.Group("g", "classic", "empty", 0, "", [])
+    assert groups.topic_lags(None, None, {"g": group}) == {"g": {"offline": None, "partly": 4}}
+
+
+def test_a_denial_does_not_name_the_request() -> None:
+    error = KafkaError(KafkaError.GROUP_AUTHORIZATION_FAILED, "FindCoordinator response error: Denied.")
+    assert explain(error) == "Denied; your user needs the permission Describe on the group"

@@ -149,8 +149,11 @@ def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Off
 
 def topic_lags(
     target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
-) -> dict[str, dict[str, int]]:
-    """Return each group's lag in `topics`, or in all its topics. Each lag is the sum of what `partition_lags` reports."""
+) -> dict[str, dict[str, int | None]]:
+    """Return each group's lag in `topics`, or in all its topics.
+
+    A topic's lag is the sum of the lags that `partition_lags` reports, or None if all its partitions are offline or hidden.
+    """
     by_group = {
         name: {
             partition: offset
@@ -162,12 +165,12 @@ def topic_lags(
     positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = _end_offsets(admin, {partition for partition, _ in positions})
     lag_by_position = lags(target, admin, positions, ends)
-    found: dict[str, dict[str, int]] = {name: {} for name in groups}
+    found: dict[str, dict[str, int | None]] = {name: {} for name in groups}
     for name, offsets in by_group.items():
-        for partition, offset in sorted(offsets.items()):
-            found[name][partition[0]] = found[name].get(partition[0], 0) + lag_by_position.get(
-                (partition, offset), 0
-            )
+        totals = found[name]
+        for (topic, number), offset in sorted(offsets.items()):
+            lag = lag_by_position.get(((topic, number), offset))
+            totals[topic] = totals.get(topic) if lag is None else (totals.get(topic) or 0) + lag
     return found
 
 
