@@ -108,7 +108,7 @@ def test_a_secret_that_is_not_there_restarts_nobody(shop: Shop) -> None:
     [
         ("a TLS Secret without tls.key", _tls("half"), "non-existent secret key: tls.key"),
         ("an image that does not exist", {**SPEC, "image": "localhost/no-such-image:lab"}, "Image"),
-        ("an image without a broker in it", {**SPEC, "image": "CLIENT"}, "does not run"),
+        ("an image without a broker in it", {**SPEC, "image": "CLIENT"}, "is not running"),
     ],
 )
 def test_what_a_broker_cannot_start_with_stops_at_the_first(

@@ -136,7 +136,7 @@ def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
         advice = "grant the operator the permissions of its chart (helm upgrade), or check admission policies"
     else:
         advice = "correct that field in the spec or in the operator's values"
-    message = f"the API server refuses {what}: {response.rstrip('.')}; {advice}"
+    message = f"the API server rejected {what}: {response.rstrip('.')}; {advice}"
     return Problem(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
 
 

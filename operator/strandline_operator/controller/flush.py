@@ -36,6 +36,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.patches import swap_annotation
 from strandline_broker.cluster.store import ClusterStore, Unavailable, retry_on_conflict
+from strandline_operator.controller.conditions import plural
 from strandline_operator.validation.quantity import format_time
 
 T = TypeVar("T")
@@ -67,7 +68,7 @@ class FlushStatus(NamedTuple):
         if self.flush.phase == PENDING:
             return ("no broker has started the flush",)
         return (
-            f"time ran out in the phase {self.flush.phase}, with {self.pending} partitions left to upload",
+            f"time ran out in the phase {self.flush.phase}, with {plural(self.pending, 'partition')} left to upload",
         )
 
     def to_object(self) -> dict[str, Any]:

@@ -302,7 +302,7 @@ class _Draft:
                     "from spec.cordonedBrokers, or keep more brokers"
                 )
         if len(named) > _NAMED:
-            yield f"the same holds for {len(named) - _NAMED} more topics"
+            yield f"the same applies to {plural(len(named) - _NAMED, 'more topic')}"
         lacking = {b: -int(room) for b, room in self._room.items() if room < 0}
         if lacking and self.moved:
             where = ", ".join(f"broker {b} lacks {size(missing)}" for b, missing in sorted(lacking.items()))

@@ -239,7 +239,7 @@ def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance |
         message = f"nothing is left on {name_brokers(waiting)}; waiting for the brokers to confirm it"
         yield Problem(Reason.REBALANCING, message, ready=True)
     elif leaving:
-        yield Problem(Reason.REBALANCING, f"waiting for the end of {name_brokers(leaving)}", ready=True)
+        yield Problem(Reason.REBALANCING, f"waiting for {name_brokers(leaving)} to stop", ready=True)
 
 
 def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:

@@ -197,7 +197,7 @@ def partition_problems(counts: Counts) -> list[Problem]:
             "unclean.leader.election.enable to true on the topic to continue without the records"
         )
     if counts.unopened:
-        unopened = describe(counts.unopened, "have a leader that cannot open them, and tries again")
+        unopened = describe(counts.unopened, "have a leader that cannot open them and is retrying")
         sentences.append(f"{unopened}; /readyz of that broker has the cause")
     if sentences:
         problems.append(Problem(Reason.PARTITIONS_OFFLINE, ". ".join(sentences)))
@@ -391,7 +391,7 @@ def topic_problems(problems: Iterable[TierProblem]) -> list[Problem]:
         elif one.end_offset > one.start_offset:
             reason = Reason.TIERING_STUCK
             message = (
-                f"{records} cannot be read, and newer ones are not tiered: {one.message}. Bring back what the bucket lost "
+                f"{records} cannot be read, and newer ones are not tiered: {one.message}. Restore the lost objects "
                 f"and restart the partition's leader, or {discard}"
             )
         else:

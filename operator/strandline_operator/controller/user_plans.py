@@ -224,7 +224,7 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
                 rules = tuple(dict.fromkeys([*rules, *itertools.islice(added, room)]))
         if len(rules) > MAX_RULES:
             raise ValueError(
-                f"acls make {len(rules)} rules, and {MAX_RULES} is the limit: name topics by a prefix"
+                f"the acls expand to {len(rules)} rules, but the limit is {MAX_RULES}; use patternType prefix"
             )
         return Plan(owner, user, user.username if user.has_password else None, rules, quotas(user))
     except MALFORMED as error:
@@ -412,7 +412,7 @@ def _conflict(user: User, holder: User | None) -> Problem:
         )
         is_older = holder.meta.creation_timestamp <= user.meta.creation_timestamp
         fact = f"User {holder.name}{place} {'is older and' if is_older else 'already'} has the name {user.username}"
-    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}, too: give one of them another username", stalled=True)
+    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}; give one of them another username", stalled=True)
 
 
 # -- the next write --

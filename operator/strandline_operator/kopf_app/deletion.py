@@ -35,6 +35,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import credentials_secret_name
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -117,7 +118,7 @@ async def flush_before_deletion(store: ClusterStore, name: str) -> Notice:
         if status.is_complete:
             message = "everything that was committed before the deletion is in the bucket"
             if count := status.flush.opted_out_count:
-                message += f", except the records of {count} topics that opted out"
+                message += f", except the records of {plural(count, 'topic')} that opted out"
             return Notice(CLUSTER, name, "Flushed", message)
         reasons = status.reasons
     message = f"the newest records may be only on the volumes: {'; '.join(reasons)}"

@@ -80,7 +80,7 @@ class OperatorLock:
                     logger.info("standing by: %s is the active operator", holder)
                     self.joined = True
             except (ApiRejection, Unavailable) as error:
-                logger.warning("the operator's Lease cannot be read or taken; trying again: %s", error)
+                logger.warning("the operator's Lease cannot be read or acquired; retrying: %s", error)
                 # The holder probably could not renew either, so it gets a full duration after the outage.
                 waiter = Waiter(self._identity)
             await asyncio.sleep(_POLL_INTERVAL_S)

@@ -558,21 +558,21 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (
-            f"spec.rack.topologyKey {rack_key} is none of the labels that racks may be taken from "
+            f"spec.rack.topologyKey {rack_key} is not one of the allowed rack labels "
             f"({', '.join(blueprint.settings.rack_keys)}), so brokers have no rack; add it to the operator's value "
-            "brokers.rackKeys, or name another"
+            "brokers.rackKeys, or use another label"
         )
         yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message, stalled=True, ready=True)
     problems = chosen_settings(blueprint.cluster.spec).problems
     if problems:
-        message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without)"
+        message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without these settings)"
         yield Problem(Reason.INVALID_CONFIG, message, stalled=True, ready=True)
     for one in blocked:
         if one.leaving:
             message = f"{one.kind} {one.name} of the former Cluster of this name is still being removed"
             yield Problem(Reason.CREATING, message, own_condition=False)
         else:
-            message = f"{one.kind} {one.name} exists and is not this Cluster's; remove or rename it"
+            message = f"{one.kind} {one.name} exists and belongs to another owner; remove or rename it"
             yield Problem(Reason.RESOURCE_CONFLICT, message, stalled=True)
 
 
@@ -639,7 +639,7 @@ def pod_problems(
         if reason and (broker_id is None or not may_remove(state, broker_id)):
             reasons[str(pod["metadata"]["name"])] = (broker_id in leaving, reason)
     for name, (leaves, reason) in sorted(reasons.items(), key=lambda item: (item[1][0], item[0])):
-        message = f"pod {name} does not run: {reason[:_MAX_REASON]}"
+        message = f"pod {name} is not running: {reason[:_MAX_REASON]}"
         index = name.rpartition("-")[2]
         broker = int(index) if index.isdecimal() else None
         yield Problem(Reason.PODS_NOT_RUNNING, message, ready=leaves, broker=broker)
@@ -649,7 +649,7 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     """Return the problem for missing Secrets. `serving` brokers keep their current spec until the Secrets exist."""
     wanted = {name: f"listener {one.name}" for one in blueprint.listeners for name in one.secrets}
     named = ", ".join(f"{name} ({wanted[name]})" for name in names)
-    then = "brokers keep their current spec until then" if serving else "brokers start then"
+    then = "brokers keep their current spec until then" if serving else "no broker starts until then"
     message = (
         f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
     )

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from strandline_broker.cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
 from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem, Reason, plural
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
@@ -53,7 +53,7 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
     if not claims:
         return []
     message = (
-        f"{len(claims)} volumes of an earlier Cluster {blueprint.name} exist without its ClusterState, and may hold "
+        f"an earlier Cluster {blueprint.name} left {plural(len(claims), 'volume')} but no ClusterState. Volumes may hold "
         "records that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
         f"persistentvolumeclaims --namespace {blueprint.namespace} --selector {LABEL_CLUSTER}={blueprint.name}"
     )

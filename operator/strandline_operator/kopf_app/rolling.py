@@ -277,7 +277,7 @@ def next_restart(
         needing = needing or blocking
     named = ", ".join(needing[:_NAMED])
     return Wait(
-        f"no broker can be spared: {named} would have fewer replicas in sync than min.insync.replicas"
+        f"no broker can be restarted: {named} would have fewer replicas in sync than min.insync.replicas"
     )
 
 

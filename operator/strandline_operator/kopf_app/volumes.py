@@ -45,17 +45,17 @@ async def grow_volumes(
         await client.merge("PersistentVolumeClaim", blueprint.namespace, name, patch)
         logger.info("enlarged PersistentVolumeClaim %s/%s to %s", blueprint.namespace, name, found.size)
     if found.enlarge:
-        message = f"volumes grow to {found.size}: {names_of(found.enlarge)}"
+        message = f"expanding volumes to {found.size}: {names_of(found.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
     problems = [*await _reconcile_unbound(client, blueprint, found.unbound, classes)]
     if found.fixed:
         message = (
-            f"the storage class does not let volumes grow to {found.size}: {names_of(found.fixed)}; set "
-            "allowVolumeExpansion in it if its driver can do that"
+            f"the storage class cannot expand volumes to {found.size}: {names_of(found.fixed)}; set "
+            "its allowVolumeExpansion if its driver supports that"
         )
         problems.append(Problem(Reason.VOLUMES_CANNOT_GROW, message, stalled=True, ready=True))
     if found.pending or found.enlarge:
-        message = f"volumes grow to {found.size}: {names_of((*found.pending, *found.enlarge))}"
+        message = f"expanding volumes to {found.size}: {names_of((*found.pending, *found.enlarge))}"
         problems.append(Problem(Reason.VOLUMES_GROWING, message, ready=True))
     return tuple(problems)
 

@@ -51,7 +51,7 @@ def login_connection(cluster: Cluster) -> Connection | None:
 class SecretPasswords:
     """See `controller.user_passwords.Passwords`."""
 
-    advice = "give one authentication.type scram-sha-512"
+    advice = "add a listener with authentication.type scram-sha-512"
 
     def __init__(self, client: KubernetesClient) -> None:
         self._client = client
@@ -68,8 +68,7 @@ class SecretPasswords:
             return None
         if not any(owner.get("uid") == user.uid for owner in found["metadata"].get("ownerReferences") or ()):
             raise ForeignSecretError(
-                f"Secret {user.name} was not made for this User, and stays as it is: remove it, or choose another name for "
-                "the User"
+                f"Secret {user.name} belongs to another owner and is not changed; delete it, or rename the User"
             )
         return _stored_password(found)
 

@@ -126,7 +126,9 @@ def test_a_new_user_cannot_authenticate_before_its_deny_rules_are_stored(world):
     world.apply("b", Spec("bob", (NO_ORDERS,)))
     world.run()
     assert world.password_holder("bob") is None
-    assert world.ready("b").startswith("False RequestRefused: the API server refuses AccessRules demo.user.b")
+    assert world.ready("b").startswith(
+        "False RequestRefused: the API server rejected AccessRules demo.user.b"
+    )
 
 
 def test_a_topic_stays_closed_while_it_passes_to_another_user(world):

@@ -250,7 +250,7 @@ def test_a_secret_of_somebody_else_is_neither_read_nor_written() -> None:
         reads = b.api.whole_reads
         await b.declare("alice")
         await b.declare("bob")
-        await b.until_said("alice", "False ResourceConflict: Secret alice was not made for this User")
+        await b.until_said("alice", "False ResourceConflict: Secret alice belongs to another owner")
         await b.until_known(bob="bob")
         assert b.api.objects[f"{SECRETS}/alice"]["data"] == theirs["data"]
         assert f"{SECRETS}/alice" not in reads
@@ -271,9 +271,7 @@ def test_of_two_users_with_one_name_the_oldest_counts(monkeypatch: pytest.Monkey
             key=lambda obj: (obj["metadata"]["creationTimestamp"], obj["metadata"]["uid"]),
         )
         winner, loser = older["metadata"]["name"], younger["metadata"]["name"]
-        await b.until_said(
-            loser, f"False ResourceConflict: User {winner} is older and has the name alice, too"
-        )
+        await b.until_said(loser, f"False ResourceConflict: User {winner} is older and has the name alice;")
         await b.until_known(**{winner: "alice"})
         await b.delete(winner)
         await b.until_known(**{loser: "alice"})
@@ -295,7 +293,7 @@ def test_users_beside_their_application_belong_to_a_cluster_that_allows_it() -> 
         assert f"{SECRETS}/alice" not in b.api.objects
         assert list(await b.rules()) == ["User/apps/alice"]
         await b.declare("alice")
-        await b.until_said("alice", "User alice of namespace apps is older and has the name alice, too")
+        await b.until_said("alice", "User alice of namespace apps is older and has the name alice;")
         await b.allow()
         await b.until_known(alice="alice", carol="carol")
         assert b.dismissed == ["apps"]
@@ -436,7 +434,7 @@ def test_what_one_user_lacks_holds_up_no_other() -> None:
         await b.declare(
             "net", authentication={"type": "tls"}, username="CN=x", authorization={"acls": [host]}
         )
-        await b.until_said("alice", "False RequestRefused: the API server refuses Secret alice")
+        await b.until_said("alice", "False RequestRefused: the API server rejected Secret alice")
         await b.until_said("odd", "False InvalidConfig: the name is not in the form of SASLprep")
         await b.until_said("net", "neither an IP address nor *")
         b.api.refusals.clear()
@@ -467,7 +465,7 @@ def test_an_installation_without_passwords_says_so() -> None:
         await b.declare("alice")
         subject = {"username": "CN=x", "authentication": {"type": "tls"}}
         await b.declare("partner", **subject)
-        await b.until_said("alice", "False RequestRefused: the API server refuses the credentials of users")
+        await b.until_said("alice", "False RequestRefused: the API server rejected the credentials of users")
         await b.until_said("partner", "True Ready")
 
     play(scenario)

@@ -336,7 +336,7 @@ def test_where_clients_log_in_there_is_a_secret_for_their_credentials() -> None:
 def test_a_new_cluster_waits_for_its_secret_too() -> None:
     async def scenario() -> None:
         async with bench(listeners=TLS) as b:
-            await b.until_said("SecretNotFound", "brokers start then")
+            await b.until_said("SecretNotFound", "no broker starts until then")
             assert ROOT not in b.api.objects
             await b.respec(listeners=[{"name": "PLAIN", "port": 9092}])
             await b.until(lambda: ROOT in b.api.objects)
@@ -434,7 +434,7 @@ def test_events_say_why_there_is_no_pod_and_why_one_does_not_start() -> None:
             await b.until(lambda: ROOT in b.api.objects)
             refused = event("StatefulSet", "demo-broker", "create Pod demo-broker-0 in ... exceeded quota")
             await b.api.put("/api/v1/namespaces/shop/events/a", refused)
-            await b.until_said("PodsNotRunning", "pod demo-broker-0 does not run: create Pod")
+            await b.until_said("PodsNotRunning", "pod demo-broker-0 is not running: create Pod")
             waiting = pod(0, state={"waiting": {"reason": "ContainerCreating"}})
             waiting["metadata"]["creationTimestamp"] = "2026-01-01T00:00:08Z"
             await b.api.put(f"{PODS}/demo-broker-0", waiting)

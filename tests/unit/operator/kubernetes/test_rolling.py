@@ -130,7 +130,7 @@ def test_a_broker_that_partitions_need_is_left_alone_and_they_are_named() -> Non
     assert chosen(outcome) == 0, "the one that no partition counts on"
     outcome = next_restart(stateful_set(), pods, [topic((0, 1), (1, 2), (0, 2))], LIVE)
     assert isinstance(outcome, Wait)
-    assert outcome.reason.startswith("no broker can be spared: orders-0, orders-2 ")
+    assert outcome.reason.startswith("no broker can be restarted: orders-0, orders-2 ")
 
 
 def test_a_replica_with_another_log_counts_for_nothing() -> None:
