@@ -212,7 +212,7 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     stable = _STABLE if sets is None or topic.partitions <= sets.partition_count else set()
     if any(problem.reason is Reason.TENANT_LIMIT_EXCEEDED for problem in outcome.problems):
         cache.over_limit.add(topic.topic_name)
-        if not placer.tenant_usage:  # Otherwise the verdict may rest on a creation that never happens.
+        if not placer.tenant_usage:  # Otherwise the rejection may depend on a creation that later fails.
             stable = {*stable, Reason.TENANT_LIMIT_EXCEEDED}
     is_idle = not outcome.actions and all(problem.reason in stable for problem in outcome.problems)
     if world.defer_topic_statuses:

@@ -82,7 +82,7 @@ EARLY_PURGE_INTERVAL_S = 10.0
 GATHERING_S = 30.0
 # The delay before a rejected plan is computed again.
 REPLAN_S = 10.0
-# The delay before any other plan is repeated. Normally the informer shows the plan by then, and nothing is repeated.
+# The delay before a stored plan may be computed again. The informer normally shows it by then, which prevents that.
 REPLAN_AFTER_WRITE_S = 0.25
 # The minimum delay after a failed pass, so that constant changes do not turn a failure into a busy loop.
 MIN_RETRY_S = 0.02
@@ -277,7 +277,7 @@ class Controller:
         if isinstance(old, ClusterState) and isinstance(new, ClusterState):
             for namespace in tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys():
                 self._dismiss(namespace)
-        # A late rejection by `outsiders` changes only the status.
+        # `outsiders` may reject a Topic from a stale view. That changes only the status, which a pass must correct.
         if change.substantial or (isinstance(new, Topic) and is_rejected_as_outsider(new.status)):
             self._enqueue()
 

@@ -126,7 +126,7 @@ def can_begin(state: PartitionState, target: Collection[int], world: World) -> b
 def is_copied(state: PartitionState, world: World) -> bool:
     """Return whether a partition occupies a slot.
 
-    Waiting for a dead broker does not, or twenty such moves would block all.
+    A move that waits for a dead broker occupies none, because such moves could otherwise block all others.
     """
     if not state.adding or state.leader == NO_LEADER:
         return False

@@ -24,7 +24,7 @@ _NAMED_NAMESPACES: Final = 5
 
 
 def record_grants(world: World) -> list[Action]:
-    """Return the write that makes new grants take effect and tells the brokers about all changes."""
+    """Return the write that records the grants on the ClusterState, where they take effect for brokers too."""
     state, text = world.state, tenancy.encode_tenants(world.tenancy.granted)
     if state is None or state.tenants == text:
         return []
@@ -39,7 +39,7 @@ def record_grants(world: World) -> list[Action]:
 
 
 def record_owners(world: World, name: str) -> Iterator[Action]:
-    """Yield the writes that update the owners of the visible and deleted topics of a name."""
+    """Yield the writes that record `tenancy.next_owner` in the visible and deleted topics of this name."""
     for sets in world.sets_named(name):
         if sets.head.owner is None and not world.tenancy.tenants:
             continue
@@ -85,7 +85,7 @@ def qualify(action: Action, topic: Topic) -> Action:
 
 
 def confinements(world: World) -> dict[str, Confinement]:
-    """Return what limits the Users of each tenant that may have Users."""
+    """Return the restrictions on each tenant's Users. A tenant with an empty prefix has no Users."""
     tenants, authorization = world.tenancy.tenants, world.cluster and world.cluster.authorization
     super_users = authorization.super_users if authorization else frozenset()
     owned = ((sets.topic_name, sets.head.owner) for sets in world.inventory.shared.values())
@@ -118,7 +118,7 @@ def unlisted(world: World) -> list[str]:
 
 
 def cluster_problems(world: World) -> Iterator[Problem]:
-    """Yield what the Cluster's author must know about its tenants. The Cluster stays ready."""
+    """Yield the Cluster's problems with tenants. The Cluster stays ready."""
     found = world.tenancy
     rejected = [f"{name}: {reason}" for name, reason in sorted(found.rejected.items())]
     unreadable = unlisted(world)

@@ -78,7 +78,7 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         _reject_internal(topic, outcome)
         return outcome
     if (problem := admission_problem(world, topic)) is not None:
-        # A rejected Topic has no say about any records, so it must not block the deletion of its namespace either.
+        # A rejected Topic manages no records, so its finalizer must not block the deletion of its namespace.
         return Outcome([*release_only(topic)] or [*remove_superseded(topic)], [problem])
     owner = world.owner(topic.topic_name)
     if topic.deleting:

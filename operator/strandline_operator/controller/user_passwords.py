@@ -64,7 +64,7 @@ class Passwords(Protocol):
 
     @property
     def advice(self) -> str:
-        """How to get a listener that asks for passwords."""
+        """Advice on adding a listener that authenticates with passwords."""
         ...
 
     def place(self, user: User) -> str:
@@ -76,13 +76,13 @@ class Passwords(Protocol):
         ...
 
     async def read(self, user: User) -> str:
-        """Return the password, empty where there is none."""
+        """Return the password, or an empty string if there is none."""
         ...
 
     async def write(
         self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
     ) -> StoredPassword:
-        """Store `values` for a User in place of `old`. Raises ForeignSecretError, and Conflict after a race."""
+        """Store `values` for a User in place of `old`. Raises ForeignSecretError, or Conflict if `old` is stale."""
         ...
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
@@ -95,7 +95,7 @@ class Passwords(Protocol):
 
 
 def client_settings(user: str, password: str, connection: Connection) -> dict[str, str]:
-    """Return what a client needs: each setting, and all of them as a file for Kafka's tools."""
+    """Return the client's settings, separately and as a properties file for Kafka's tools."""
     quoted = [text.replace("\\", "\\\\").replace('"', '\\"') for text in (user, password)]
     module = "org.apache.kafka.common.security.scram.ScramLoginModule"
     settings = {
@@ -114,7 +114,7 @@ def client_settings(user: str, password: str, connection: Connection) -> dict[st
 
 
 def _as_property(text: str) -> str:
-    """Return a value as Java's properties files have it: Latin-1, with a backslash that escapes."""
+    """Escape a value for a Java properties file. The result is ASCII."""
     escaped = text.replace("\\", "\\\\").replace("\n", "\\n")
     return "".join(char if " " <= char <= "~" else _utf16(char) for char in escaped)
 

@@ -9,7 +9,7 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
-Whatever stays of a tenant's User is still cut down to what the tenant may have now (`_confine`).
+For a tenant's User, `_confine` also revokes any retained credential or ACL that the tenant may no longer have.
 
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
 change that would grant access in combination with a write that is still missing (design section 3.6).
@@ -83,7 +83,7 @@ class StoredRules(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What the store holds, by key. None means that the read failed.
+    """The stored credentials and AccessRules, by key. None means that the read failed.
 
     `privileged` holds the principals that have Allow rules from Kafka clients.
     """
@@ -107,10 +107,10 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What one User should have. `user` is None for a deleted User.
+    """The desired state of one User. `user` is None for a deleted User.
 
     `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
-    `narrows` is the stored state that `rules` are a remainder of, if the spec cannot be applied or read.
+    `narrows` is set if the spec cannot be applied or read. `rules` are then the part of those stored rules that may stay.
     """
 
     owner: str
@@ -218,7 +218,7 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
             if (problem := _tenant_problem(confinement, user.username, rules)) is not None:
                 return Plan(owner, user, problem=problem)
             if user.access:
-                # Shared topics come last and may be cut, so that no other tenant can make this User invalid.
+                # Rules for shared topics are dropped at the limit, so that no other tenant can make this User invalid.
                 added = tenancy.tenant_rules(confinement, user.username)
                 room = max(MAX_RULES - len(rules), tenancy.PREFIX_RULES)
                 rules = tuple(dict.fromkeys([*rules, *itertools.islice(added, room)]))

@@ -1,7 +1,7 @@
 """Writes the plans of `user_plans` to the cluster store, revocations first.
 
     1. remove revoked credentials, in a write that adds nothing, and announce the change to the brokers
-    2. write each User's AccessRules, as far as `next_rules` allows; repeat once for what the first round made safe
+    2. write each User's AccessRules, as far as `next_rules` allows; a second round writes the rules that had to wait
     3. add credentials (`store_credentials`), after the caller has read the passwords
 
 No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
@@ -111,7 +111,7 @@ class Enforcement:
 
     @property
     def stored(self) -> Stored:
-        """What the store holds after the writes so far."""
+        """The stored state, including the writes so far."""
         return Stored(self._credentials, self._rules, self._privileged)
 
     async def run(self, declared: Declared, *, revoke_only: bool = False) -> None:

@@ -62,7 +62,7 @@ class _WatchedNamespace(NamedTuple):
 
 
 class UserController:
-    """The Users of one Cluster; `run` belongs into a task."""
+    """Reconciles the Users of one Cluster. `run` needs its own task."""
 
     def __init__(
         self,
@@ -76,10 +76,10 @@ class UserController:
         open_store: Callable[[str], ClusterStore] | None = None,
         dismiss: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Learn by `connection` how clients with a password connect, None if they cannot.
+        """Use `connection` to learn how clients with a password connect. It returns None if they cannot.
 
-        `open_store` gives access to another namespace, where there are several; `dismiss` is called with one whose Users do
-        not belong to the Cluster any more.
+        `open_store` opens the store of another namespace, if the platform has namespaces. `dismiss` is called with a
+        namespace whose Users no longer belong to the Cluster.
         """
         self._open_store = open_store
         self._dismiss = dismiss
@@ -115,7 +115,7 @@ class UserController:
 
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
-        # A late rejection by `outsiders` changes only the status.
+        # `outsiders` may reject a User from a stale view. That changes only the status, which a pass must correct.
         is_rejected = isinstance(new, User) and is_rejected_as_outsider(new.status)
         if (
             change.substantial
@@ -360,7 +360,7 @@ def _due_reports(plans: Mapping[str, Plan]) -> list[str]:
 
 
 def _password_holders(plans: Iterable[Plan]) -> list[User]:
-    """Return the Users whose passwords must be kept. An invalid spec does not end a password."""
+    """Return the Users whose passwords must be kept. An invalid spec does not revoke a password."""
     return [
         plan.user
         for plan in plans

@@ -24,7 +24,7 @@ def is_restore_possible(cluster: Cluster, state: ClusterState | None) -> bool:
 def authorization_problems(
     blueprint: Blueprint, observed: Mapping[Key, Object], state: ClusterState | None
 ) -> list[Problem]:
-    """Return a problem if new brokers would serve the records that `tier restore` took from a cluster with ACLs."""
+    """Return a problem if `tier restore` copied a cluster with ACLs, and new brokers would not enforce any."""
     if state is None or not state.needs_authorization or blueprint.cluster.authorization is not None:
         return []
     if ("StatefulSet", blueprint.set_name) in observed:

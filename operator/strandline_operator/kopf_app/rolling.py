@@ -243,7 +243,7 @@ def next_restart(
 ) -> Restart | Wait | None:
     """Return the next action, or None if all pods are current or the StatefulSet's status is outdated.
 
-    The update waits only for `expected` brokers (see `elections.expected_brokers`).
+    The module's docstring gives the order. Only `expected` brokers are awaited (see `elections.expected_brokers`).
     """
     if not is_settled(stateful_set):
         return None
@@ -270,7 +270,7 @@ def next_restart(
             name for name, state, least in states if not _can_spare(state, least, one.broker_id, live)
         ]
         if not blocking:
-            # The budget counts every pod, so it would reject the eviction while any other pod is unready.
+            # The disruption budget would reject an eviction while any other pod is unready, so the pod is then deleted.
             failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
             use_eviction = missing | failing_sidecars <= {one.broker_id}
             return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction=use_eviction)

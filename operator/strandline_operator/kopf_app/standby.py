@@ -1,6 +1,6 @@
-"""What an operator does while another one is active: it watches the brokers' Leases of every Cluster and writes nothing.
+"""The standby operator, which watches the brokers' Leases of every Cluster and writes nothing.
 
-A node that fails can take the active operator and a broker with it. Without the standby's observations, the new operator
+One node failure can stop both the active operator and a broker. Without the standby's observations, the new operator
 would start to time that broker's Lease only after the operator's own Lease has expired.
 """
 

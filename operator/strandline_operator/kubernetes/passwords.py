@@ -1,4 +1,4 @@
-"""Passwords of Users in Secrets: each has the name and namespace of its User, and what a client needs to connect.
+"""Stores each User's password and client settings in a Secret with the User's name and namespace.
 
 The operator changes only Secrets that it created. It learns the owner of a Secret from its metadata, which the API server
 sends without the content. The only other Secret that it reads is the listener's TLS Secret, for the CA certificate.
@@ -39,7 +39,7 @@ ANNOTATION_SETTINGS: Final = "strandline.io/made-for"
 
 
 def login_connection(cluster: Cluster) -> Connection | None:
-    """Return how clients with a password connect: inside the Kubernetes cluster, if a listener is for them."""
+    """Return how clients with a password connect. A listener inside the Kubernetes cluster is preferred."""
     addresses = {one["name"]: one.get("bootstrap", "") for one in cluster.status.get("listeners") or ()}
     found = [one for one in client_listeners(cluster.spec) if one.authentication == SCRAM]
     found.sort(key=lambda one: (not addresses.get(one.name), one.type != CLUSTER_IP))
@@ -129,7 +129,7 @@ class SecretPasswords:
         return "".join(one.public_bytes(Encoding.PEM).decode() for one in trusted)
 
     async def keep_only(self, users: Iterable[User]) -> None:
-        """See `Passwords.keep_only`. Kubernetes removes what belonged to a User that is gone."""
+        """See `Passwords.keep_only`. Kubernetes garbage-collects a deleted User's Secret."""
 
 
 def _certificates(encoded: str) -> list[x509.Certificate]:

@@ -111,6 +111,7 @@ def difference(wanted: Object, existing: Object | None) -> str:
 
 
 def _first_difference(wanted: Any, existing: Any, path: str = "") -> str:
+    """Return the path of the first wanted value that differs, or an empty string. Extra fields are ignored."""
     if isinstance(wanted, dict):
         if not isinstance(existing, dict):
             return path if wanted else ""

@@ -70,7 +70,7 @@ def _without_nulls(value: Any) -> Any:
 
 
 def _conflicts(spec: Fields, overlay: Fields) -> Iterator[str]:
-    """Yield the mistakes that would otherwise appear only after a broker has been stopped."""
+    """Yield duplicate names, unknown volumes and port clashes, which would otherwise fail after a broker has stopped."""
     added = [(field, one) for field in ("initContainers", "sidecars") for one in overlay.get(field, ())]
     for name, count in Counter(one["name"] for _, one in added).items():
         if count > 1:

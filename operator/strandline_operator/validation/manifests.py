@@ -173,6 +173,7 @@ def _envelope_problems(manifest: Any) -> Iterator[Problem]:
 
 
 def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
+    """Yield an invalid name, unknown fields, and labels or annotations that are not strings."""
     if not isinstance(metadata, dict):
         yield Problem("missing; add metadata.name", "metadata")
         return

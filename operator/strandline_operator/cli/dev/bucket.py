@@ -85,7 +85,8 @@ def choose_bucket(
                 f"the bucket of {layout.path} is {chosen}, which does not exist. Mount it, or name its new location with "
                 f"--bucket; {_FORCE}"
             )
-    # An earlier version also wrote to the default directory when --bucket was forgotten, so its objects prove nothing.
+    # Without a record, the default directory is used but not recorded. Its objects do not prove that it is the right
+    # bucket, because an earlier version also wrote there when --bucket was forgotten.
     if stored.cluster_id and given is None and known is None and not force:
         click.echo(
             f"{layout.path} has no record of its bucket, so {chosen} is used; start once with --bucket to confirm that "
