@@ -31,6 +31,7 @@ from strandline_tiered.keys import SegmentName, parse_key
 from strandline_tiered.object_store import PartsSource
 from strandline_tiered.restore import BucketRestore, read_cluster
 from strandline_tiered.restore_plan import Choice, plan_offsets, plan_topics
+from strandline_tiered.topic_manifest import decode_topic_manifest
 
 if TYPE_CHECKING:
     from tests.harness.in_process import Cluster
@@ -107,6 +108,18 @@ class Restore(Feature):
         deleted_below = self.journal.delete_requests[log]
         kept = [seen for seen in records if seen.offset >= deleted_below]
         return Replay(log, where, compacted, kept, deleted_below, end)
+
+    def pending(self) -> Iterator[Finding]:
+        """The topic manifest of a topic that was just created or undeleted must catch up."""
+        objects = self.world.tiers.ledger.bucket.objects
+        newest = {}
+        for key in sorted(key for key in objects if key.endswith(".topic")):
+            newest[parse_key(key).topic.topic_id.bytes] = key
+        for partition in self.world.live_partitions():
+            if partition.leader is not None and partition.leader.tier is not None:
+                key = newest.get(partition.leader.topic_id)
+                if key is None or decode_topic_manifest(objects[key]).deleted_at_ms is not None:
+                    yield "not restored", f"{partition.log} has no topic manifest, or a tombstone"
 
     async def inspect(self) -> None:
         """Lose the cluster at this moment, when every acknowledged record is uploaded."""
