@@ -122,7 +122,7 @@ class TierPoller:
                     if len(body) > MAX_RESPONSE_BYTES:
                         raise ValueError("the response is too long")
             document = orjson.loads(body)
-            shares = parse_size_reports(document)
+            reports = parse_size_reports(document)
             self._room[lease.broker_id] = int(document.get("roomBytes", _UNLIMITED_BYTES))
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             if lease.broker_id not in self._unresponsive:
@@ -130,7 +130,7 @@ class TierPoller:
                 logger.info("broker %d did not report the sizes of its topics: %r", lease.broker_id, error)
             return None
         self._unresponsive.discard(lease.broker_id)
-        return shares
+        return reports
 
 
 def combine(
@@ -141,11 +141,11 @@ def combine(
     for sets in topics:
         states = [state for slice_ in sets.slices for state in slice_.partitions]
         leaders = {state.leader for state in states}
-        shares = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
-        heard = NO_LEADER not in leaders and leaders <= responses.keys()
-        if shares and sum(share.partitions for share in shares) == len(states):
-            found[sets.topic_id] = total(share.bytes for share in shares)
-        elif heard and not shares:
+        reports = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
+        all_responded = NO_LEADER not in leaders and leaders <= responses.keys()
+        if reports and sum(report.partitions for report in reports) == len(states):
+            found[sets.topic_id] = total(report.bytes for report in reports)
+        elif all_responded and not reports:
             found[sets.topic_id] = TopicBytes()
         elif sets.topic_id in former:
             found[sets.topic_id] = former[sets.topic_id]
@@ -158,11 +158,11 @@ def combine_problems(
     """Return the problems after a round. A topic keeps its former problems if one of its leaders did not respond."""
     found: dict[UUID, tuple[TierProblem, ...]] = {}
     for sets in topics:
-        shares = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
-        told = {problem for share in shares for problem in share.problems}
+        reports = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
+        problems = {problem for report in reports for problem in report.problems}
         leaders = {state.leader for slice_ in sets.slices for state in slice_.partitions}
         if not leaders <= responses.keys():
-            told |= set(former.get(sets.topic_id, ()))
-        if told:
-            found[sets.topic_id] = tuple(sorted(told)[:MAX_PROBLEMS])
+            problems |= set(former.get(sets.topic_id, ()))
+        if problems:
+            found[sets.topic_id] = tuple(sorted(problems)[:MAX_PROBLEMS])
     return found

@@ -73,16 +73,16 @@ def parse_size_reports(document: Any) -> SizeReports:
         entries = [*document["topics"], *document.get("untiered", ())]
         if len(entries) > MAX_TOPICS:
             raise ValueError(f"{len(entries)} topics")
-        return {UUID(entry["topicId"]): _share(entry) for entry in entries}
+        return {UUID(entry["topicId"]): _parse_report(entry) for entry in entries}
     except (AttributeError, KeyError, TypeError) as error:
         raise ValueError(f"malformed size report: {error!r}") from error
 
 
-def _share(entry: Mapping[str, Any]) -> SizeReport:
+def _parse_report(entry: Mapping[str, Any]) -> SizeReport:
     partitions = entry["partitions"]
     counts = TopicBytes(*(entry.get(f"{name}Bytes") for name in TopicBytes._fields))
-    told = (partitions, *(count for count in counts if count is not None))
-    if any(type(number) is not int or number < 0 for number in told):
+    numbers = (partitions, *(count for count in counts if count is not None))
+    if any(type(number) is not int or number < 0 for number in numbers):
         raise ValueError(f"invalid sizes for topic {entry['topicId']}")
     problems = tuple(_problem(row) for row in (entry.get("troubles") or ())[:MAX_PROBLEMS])
     return SizeReport(partitions, counts, problems)
