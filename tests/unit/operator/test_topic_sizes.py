@@ -222,7 +222,7 @@ def test_a_topic_says_how_to_abort_a_transaction_that_hangs() -> None:
     (told,) = topic_problems([TierProblem(3, HANGING, 55, 90, advice)])
     assert told.reason == Reason.TRANSACTION_HANGS
     assert "producer 7" in told.message
-    assert "abort --topic orders --partition 3 --start-offset 55" in told.message
+    assert "abort --server HOST:9092 --topic orders --partition 3 --start-offset 55" in told.message
 
 
 def test_a_new_user_learns_that_uploads_will_begin_and_when_they_did() -> None:
