@@ -92,7 +92,7 @@ def _tls(secret: str) -> dict[str, Any]:
     return {**SPEC, "listeners": [PLAIN, {"name": "SECURE", "port": 9093, "tls": {"secretName": secret}}]}
 
 
-def test_a_secret_that_is_not_there_restarts_nobody(shop: Shop) -> None:
+def test_a_missing_secret_restarts_no_broker(shop: Shop) -> None:
     before = shop.pods()
     shop.apply("Cluster", "shop", _tls("missing"))
     said = shop.says("there is no Secret missing (listener SECURE)", "SecretNotFound")
@@ -111,7 +111,7 @@ def test_a_secret_that_is_not_there_restarts_nobody(shop: Shop) -> None:
         ("an image without a broker in it", {**SPEC, "image": "CLIENT"}, "is not running"),
     ],
 )
-def test_what_a_broker_cannot_start_with_stops_at_the_first(
+def test_a_rollout_that_breaks_startup_stops_at_the_first_broker(
     shop: Shop, what: str, change: dict[str, Any], text: str
 ) -> None:
     shop.kube.kubectl("--namespace", NAMESPACE, "delete", "secret", "half", "--ignore-not-found")
@@ -173,9 +173,7 @@ def test_a_quota_is_named_and_holds_up_nothing_else(shop: Shop) -> None:
     ids=str,
 )
 @pytest.mark.parametrize("kind", ["Cluster", "Topic"])
-def test_settings_that_make_no_sense_leave_what_is_there(
-    shop: Shop, kind: str, config: dict[str, Any]
-) -> None:
+def test_invalid_settings_leave_the_pods_unchanged(shop: Shop, kind: str, config: dict[str, Any]) -> None:
     """Refused at once, accepted for what it means, or named in a condition: never taken in silence."""
     name, spec = ("shop", SPEC) if kind == "Cluster" else ("orders", TOPIC)
     before = shop.pods()
@@ -198,7 +196,7 @@ def _verdict(shop: Shop, kind: str, name: str) -> str:
     return str(refused["message"]) if refused else "accepted" if is_ready(found) else ""
 
 
-def test_a_name_with_an_underscore_is_said_in_topic_name(shop: Shop) -> None:
+def test_an_invalid_object_name_points_to_spec_topic_name(shop: Shop) -> None:
     with pytest.raises(AssertionError, match="RFC 1123"):
         shop.apply("Topic", "user_events", TOPIC)
     explained = shop.kube.kubectl("explain", "topics.strandline.io")

@@ -34,7 +34,7 @@ def test_the_operator_is_restarted(demo: Demo, kube: Kube, measured: Measured) -
     measured.note("operator-restart", gap_s, load.summary)
 
 
-def test_the_operator_is_away_for_two_minutes(demo: Demo, kube: Kube, measured: Measured) -> None:
+def test_a_two_minute_operator_outage_changes_no_leader(demo: Demo, kube: Kube, measured: Measured) -> None:
     with Underway(demo) as load:
         before = demo.leaderships(load.topic)
         began = time.monotonic()
@@ -50,7 +50,7 @@ def test_the_operator_is_away_for_two_minutes(demo: Demo, kube: Kube, measured: 
     measured.note("operator-down", gap_s, load.summary)
 
 
-def test_the_api_server_is_away_for_two_minutes(demo: Demo, hooks: Hooks, measured: Measured) -> None:
+def test_clients_survive_a_two_minute_api_server_outage(demo: Demo, hooks: Hooks, measured: Measured) -> None:
     _renew_restarted(demo)
     with Underway(demo) as load:
         pod, partitions = demo.victim(load.topic)

@@ -324,7 +324,7 @@ def test_a_pod_without_a_user_is_told_what_to_apply(site: Site, name: str) -> No
 
 
 @every_client
-def test_it_works_as_soon_as_it_has_a_user(site: Site, name: str) -> None:
+def test_a_client_works_as_soon_as_its_user_exists(site: Site, name: str) -> None:
     client = site.client(name)
     site.allow(name, "Read", "Write")
     began = time.monotonic()
@@ -335,7 +335,7 @@ def test_it_works_as_soon_as_it_has_a_user(site: Site, name: str) -> None:
     wait_for(lambda: is_ready(site.kube.custom(NAMESPACE, "users", name)), WORKING_S, f"User {name}")
 
 
-def test_work_goes_on_when_tokens_are_renewed(site: Site) -> None:
+def test_clients_keep_working_when_tokens_are_renewed(site: Site) -> None:
     """The first tokens end, and with them every session that began with one."""
     first = {name: client.token_times() for name, client in site.clients.items()}
     over = max(ends for _, ends in first.values())
@@ -352,7 +352,7 @@ def test_work_goes_on_when_tokens_are_renewed(site: Site) -> None:
 
 
 @every_client
-def test_a_right_that_is_removed_ends_within_seconds(site: Site, name: str) -> None:
+def test_a_revoked_permission_ends_within_seconds(site: Site, name: str) -> None:
     client = site.client(name)
     since = time.monotonic()
     client.wait(lambda: client.works(since), WORKING_S, "to write and read")

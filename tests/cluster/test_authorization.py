@@ -462,7 +462,7 @@ def test_every_api_has_a_case() -> None:
         assert alternatives == {right for case in CASES if case.key is key for right in case.rights}, key
 
 
-def test_who_may_do_nothing_gets_learns_and_changes_nothing(tmp_path: Path) -> None:
+def test_an_unauthorized_client_reads_and_changes_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, await closed_broker(made) as broker:
             await made.create_topic(SECRET)
@@ -485,7 +485,7 @@ def test_who_may_do_nothing_gets_learns_and_changes_nothing(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_who_has_exactly_the_rights_is_served(tmp_path: Path) -> None:
+def test_the_documented_permissions_are_necessary_and_sufficient(tmp_path: Path) -> None:
     names = {
         ResourceType.TOPIC: ABSENT,
         ResourceType.GROUP: GROUP,
@@ -560,7 +560,7 @@ def test_topics_are_no_less_hidden_by_their_ids(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_session_ends_with_its_rights_also_where_it_names_nothing_any_more(tmp_path: Path) -> None:
+def test_a_revocation_applies_to_an_empty_incremental_fetch(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, await closed_broker(made) as broker:
             await made.create_topic("a")
@@ -586,7 +586,7 @@ def test_a_session_ends_with_its_rights_also_where_it_names_nothing_any_more(tmp
     run(scenario())
 
 
-def test_who_waits_for_records_and_loses_the_right_does_not_get_them(tmp_path: Path) -> None:
+def test_a_parked_fetch_gets_no_records_after_a_revocation(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, await closed_broker(made) as broker:
             await made.create_topic(SECRET)
@@ -605,7 +605,7 @@ def test_who_waits_for_records_and_loses_the_right_does_not_get_them(tmp_path: P
     run(scenario())
 
 
-def test_records_without_an_answer_close_the_connection_where_they_are_refused(tmp_path: Path) -> None:
+def test_a_denied_acks_0_produce_closes_the_connection(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, await closed_broker(made) as broker:
             await made.create_topic(SECRET)
@@ -700,7 +700,7 @@ def test_the_cluster_is_closed_and_opened_while_it_runs(
     assert said[0] == "denied 'User:ANONYMOUS' from 127.0.0.1: it lacks Describe on Topic 'secret'"
 
 
-def test_texts_of_refusals_do_not_name_hidden_topics(tmp_path: Path) -> None:
+def test_error_messages_do_not_reveal_unauthorized_topics(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, await closed_broker(made) as broker:
             await made.create_topic("top.secret")
@@ -817,7 +817,7 @@ def test_without_an_authorizer_there_are_no_rules_to_speak_of(tmp_path: Path) ->
     run(scenario())
 
 
-def test_nobody_gets_in_because_the_cluster_object_is_gone(tmp_path: Path) -> None:
+def test_deleting_the_cluster_object_does_not_disable_authorization(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic(SECRET)

@@ -46,7 +46,7 @@ class FailingOnce(Tasks):
         return failing_once
 
 
-def test_all_background_work_of_a_broker_begins_again(
+def test_all_background_tasks_restart_after_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(broker_module, "Tasks", FailingOnce)

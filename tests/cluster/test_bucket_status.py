@@ -37,7 +37,9 @@ async def with_tiering(three: Trio) -> None:
     )
 
 
-def test_a_bucket_that_goes_away_and_comes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_status_reports_a_bucket_outage_and_its_end(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bucket_watch, "POLL_INTERVAL_S", 0.02)
     monkeypatch.setattr(bucket_watch, "QUIET_S", 0.2)
     # Which brokers are named changes no condition, and would wait ten seconds.

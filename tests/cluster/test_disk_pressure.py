@@ -90,7 +90,7 @@ async def commits(three: Trio, leader: Broker) -> list[int]:
 
 
 @pytest.mark.usefixtures("quick")
-def test_producers_are_slowed_down_then_refused_and_go_on_when_the_bucket_is_back(tmp_path: Path) -> None:
+def test_producers_are_throttled_then_rejected_until_the_bucket_is_back(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = FaultyStore(MemoryStore())
         async with trio(tmp_path, bucket=bucket) as three:
@@ -133,7 +133,7 @@ def test_producers_are_slowed_down_then_refused_and_go_on_when_the_bucket_is_bac
 
 
 @pytest.mark.usefixtures("quick")
-def test_what_is_in_the_bucket_makes_room_for_producers(
+def test_uploaded_segments_are_deleted_to_make_room_for_producers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disk_space, "ROOM_INTERVAL_S", 0.05)

@@ -100,7 +100,7 @@ def test_a_leader_that_cannot_sync_is_succeeded_at_once_too(
     run(scenario())
 
 
-def test_nobody_waits_for_a_follower_without_disk_space(tmp_path: Path) -> None:
+def test_producers_do_not_wait_for_a_follower_with_a_full_disk(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             disks = await disks_in_sync(three)
@@ -117,7 +117,7 @@ def test_nobody_waits_for_a_follower_without_disk_space(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_leader_without_disk_space_leads_on_while_nobody_else_could(tmp_path: Path) -> None:
+def test_a_leader_with_a_full_disk_stays_if_no_replica_can_replace_it(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             disks = await disks_in_sync(three)

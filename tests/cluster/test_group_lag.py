@@ -53,7 +53,9 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
     run(scenario())
 
 
-def test_the_groups_that_are_most_behind_are_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_groups_with_the_largest_lag_are_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(group_lag, "MAX_LAGS", 2)
 
     async def scenario() -> None:

@@ -182,7 +182,7 @@ def test_a_member_joins_works_and_leaves_in_every_version(tmp_path: Path) -> Non
     run(scenario())
 
 
-def test_every_version_can_be_refused(tmp_path: Path) -> None:
+def test_every_version_can_be_rejected(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (_, _broker, client):
             stale = type("Joined", (), {"generation_id": 7, "member_id": "nobody"})
@@ -255,7 +255,7 @@ def test_offsets_in_every_version(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_topic_ids_that_nobody_has(tmp_path: Path) -> None:
+def test_unknown_topic_ids_are_rejected(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (_, _broker, client):
             body = commit_body({0: 1})
@@ -342,7 +342,7 @@ def test_a_connection_is_silent_while_its_member_waits_and_the_group_gathers(tmp
     run(scenario())
 
 
-def test_clients_that_hang_up_while_they_wait_leave_nothing_behind(tmp_path: Path) -> None:
+def test_clients_that_disconnect_while_waiting_leak_no_state(tmp_path: Path) -> None:
     """As in Kafka a muted connection is not read, so that its end shows when the member's answer is due."""
 
     async def scenario() -> None:
@@ -433,7 +433,7 @@ def test_commits_and_members_survive_a_crash(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_another_broker_is_named_and_this_one_refuses(tmp_path: Path) -> None:
+def test_another_broker_is_named_and_this_one_rejects(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             await configure(made, 2)
@@ -471,7 +471,7 @@ def test_another_broker_is_named_and_this_one_refuses(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_waiting_members_are_sent_away_when_the_broker_stops(tmp_path: Path) -> None:
+def test_waiting_members_get_not_coordinator_at_shutdown(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             await configure(made)
@@ -505,7 +505,7 @@ def test_a_deleted_topic_takes_its_offsets_along(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_topic_made_anew_while_the_coordinator_changes_does_not_get_the_old_offsets(
+def test_a_topic_recreated_during_a_failover_does_not_inherit_offsets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_another(topic: TopicView | None, first: TopicView) -> bool:
@@ -566,7 +566,7 @@ def test_clients_neither_write_nor_delete_the_internal_topic(tmp_path: Path) -> 
     run(scenario())
 
 
-def test_it_loads_what_was_committed_before(tmp_path: Path) -> None:
+def test_a_new_coordinator_loads_the_committed_offsets(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (_, broker, client):
             await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: 4}))

@@ -27,6 +27,6 @@ def reconciliations(duration_s: float) -> int:
     return calls
 
 
-def test_a_renewed_lease_has_no_broker_go_through_its_partitions() -> None:
+def test_a_lease_renewal_does_not_trigger_a_scan_of_partitions() -> None:
     # Three brokers renew every 1.2 s, and each hears of all renewals: 150 of them in these 20 s.
     assert reconciliations(40.0) - reconciliations(20.0) < 10

@@ -84,7 +84,7 @@ def test_a_crashed_leader_waits_for_a_new_epoch_and_then_has_everything(tmp_path
     run(scenario())
 
 
-def test_a_cleanly_stopped_leader_serves_on_while_the_store_is_away(tmp_path: Path) -> None:
+def test_a_cleanly_stopped_leader_resumes_during_a_store_outage(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             async with running(made) as broker:
@@ -108,7 +108,7 @@ def test_a_cleanly_stopped_leader_serves_on_while_the_store_is_away(tmp_path: Pa
     run(scenario())
 
 
-def test_a_crashed_leader_does_not_serve_while_the_store_is_away(tmp_path: Path) -> None:
+def test_a_crashed_leader_does_not_serve_during_a_store_outage(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             broker = made.broker()
@@ -129,7 +129,7 @@ def test_a_crashed_leader_does_not_serve_while_the_store_is_away(tmp_path: Path)
     run(scenario())
 
 
-def test_a_broker_with_an_empty_volume_tells_nobody_that_there_are_no_topics(tmp_path: Path) -> None:
+def test_a_broker_with_an_empty_volume_never_reports_an_empty_topic_list(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, 2) as made, running(made) as first:
             await made.create_topic("t")
@@ -151,7 +151,7 @@ def test_a_broker_with_an_empty_volume_tells_nobody_that_there_are_no_topics(tmp
     run(scenario())
 
 
-def test_a_volume_of_another_broker_is_refused(tmp_path: Path) -> None:
+def test_a_volume_of_another_broker_is_rejected(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             async with running(made):
@@ -192,7 +192,7 @@ class FillingDisk(SimDisk):
         return FullFile(super().open(path, create=create), self)
 
 
-def test_a_full_disk_refuses_writes_and_recovers_by_itself(tmp_path: Path) -> None:
+def test_a_full_disk_rejects_writes_and_recovers_by_itself(tmp_path: Path) -> None:
     async def scenario() -> None:
         disk = FillingDisk()
         async with cluster(tmp_path) as made, running(made, disk=disk) as broker:

@@ -33,7 +33,7 @@ async def restarted(three: Trio, broker_id: int) -> tuple[Broker, Partition, Sim
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_broker_whose_log_lost_what_it_vouched_for_comes_back_as_another(tmp_path: Path, role: str) -> None:
+def test_a_broker_that_lost_acknowledged_records_gets_a_new_generation(tmp_path: Path, role: str) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, flush="Replicated") as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -82,7 +82,7 @@ def test_a_broker_whose_log_lost_what_it_vouched_for_comes_back_as_another(tmp_p
     run(scenario())
 
 
-def test_a_log_that_keeps_what_was_promised_is_taken_back(tmp_path: Path) -> None:
+def test_a_failed_log_without_losses_keeps_its_generation(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -108,7 +108,7 @@ def test_a_log_that_keeps_what_was_promised_is_taken_back(tmp_path: Path) -> Non
     run(scenario())
 
 
-def test_who_stops_before_it_stepped_down_resumes_no_epoch(tmp_path: Path) -> None:
+def test_a_leader_that_stops_before_stepping_down_does_not_resume_its_epoch(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -152,7 +152,7 @@ def test_a_leader_whose_disk_does_not_come_back_is_succeeded(
     run(scenario())
 
 
-def test_a_broker_that_cannot_open_a_log_leads_only_while_nobody_else_could(tmp_path: Path) -> None:
+def test_a_broker_that_cannot_open_a_log_leads_only_without_an_alternative(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)

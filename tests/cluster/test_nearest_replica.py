@@ -66,7 +66,7 @@ def test_a_follower_shows_what_is_committed_soon_although_nothing_more_is_writte
     run(scenario())
 
 
-def test_a_follower_refuses_offsets_that_it_does_not_have(tmp_path: Path) -> None:
+def test_a_follower_rejects_offsets_that_it_does_not_have(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with in_racks(tmp_path) as three:
             names = {**MIN_ISR_2, "leader.replication.throttled.replicas": "*"}

@@ -100,7 +100,7 @@ def test_requests_for_a_log_that_is_being_opened_wait_in_order(tmp_path: Path) -
     run(scenario())
 
 
-def test_a_topic_that_this_broker_has_not_heard_of_is_waited_for(tmp_path: Path) -> None:
+def test_a_produce_waits_for_a_topic_that_is_not_in_the_view_yet(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             client = await made.connect(broker)
@@ -112,7 +112,9 @@ def test_a_topic_that_this_broker_has_not_heard_of_is_waited_for(tmp_path: Path)
     run(scenario())
 
 
-def test_waiting_has_an_end_and_does_not_begin_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wait_for_a_new_topic_times_out_and_is_not_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             client = await made.connect(broker)

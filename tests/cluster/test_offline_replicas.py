@@ -36,7 +36,7 @@ def totals(broker: Broker) -> TopicTotals:
     return take_snapshot(broker).topics[TOPIC]
 
 
-def test_replicas_that_are_dead_are_told_from_those_that_are_in_sync(tmp_path: Path) -> None:
+def test_dead_replicas_are_reported_as_offline(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)

@@ -16,7 +16,7 @@ from strandline_broker.wire.batch import Record, build_batch
 
 @pytest.mark.parametrize("flush", ["Fsync", "Replicated"])
 @pytest.mark.parametrize("acks", [1, -1])
-def test_what_is_produced_is_fetched(tmp_path: Path, flush: str, acks: int) -> None:
+def test_produced_records_can_be_fetched(tmp_path: Path, flush: str, acks: int) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made, flush=flush) as broker:
             await made.create_topic("t")
@@ -35,7 +35,7 @@ def test_what_is_produced_is_fetched(tmp_path: Path, flush: str, acks: int) -> N
     run(scenario())
 
 
-def test_pipelined_requests_of_one_burst_are_written_and_answered_in_order(tmp_path: Path) -> None:
+def test_pipelined_requests_are_appended_and_completed_in_order(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t", 2)
@@ -50,7 +50,7 @@ def test_pipelined_requests_of_one_burst_are_written_and_answered_in_order(tmp_p
     run(scenario())
 
 
-def test_a_long_poll_is_answered_when_data_arrives_and_empty_when_its_time_is_up(tmp_path: Path) -> None:
+def test_a_long_poll_returns_on_new_data_or_empty_at_its_timeout(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
@@ -122,7 +122,7 @@ def test_an_incremental_session_sends_only_what_changed(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_replica_fetch_on_a_client_listener_is_refused(tmp_path: Path) -> None:
+def test_a_replica_fetch_on_a_client_listener_is_rejected(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
@@ -198,7 +198,7 @@ def test_idempotence_over_the_wire(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     run(scenario())
 
 
-def test_acks_0_is_never_answered_and_a_refusal_closes_the_connection(tmp_path: Path) -> None:
+def test_acks_0_gets_no_response_and_an_error_closes_the_connection(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
@@ -214,7 +214,7 @@ def test_acks_0_is_never_answered_and_a_refusal_closes_the_connection(tmp_path: 
     run(scenario())
 
 
-def test_a_refused_batch_names_its_bad_records(tmp_path: Path) -> None:
+def test_a_rejected_batch_names_its_bad_records(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t", config={"cleanup.policy": "compact"})
@@ -232,9 +232,7 @@ def test_a_refused_batch_names_its_bad_records(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_version_that_is_not_served_is_called_that(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_an_unsupported_version_is_reported_as_such(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             host, port = broker.server.address("PLAINTEXT")

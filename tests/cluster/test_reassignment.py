@@ -91,7 +91,7 @@ def test_a_topic_gets_more_replicas_and_fewer(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_reassignment_waits_for_a_broker_that_is_down_and_can_be_taken_back(tmp_path: Path) -> None:
+def test_a_reassignment_to_an_offline_broker_waits_and_can_be_cancelled(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, replicas=1)

@@ -60,7 +60,7 @@ def shown(three: Trio, broker_id: int) -> bool:
     return bool(row["recovering"])
 
 
-def test_who_lacks_what_is_in_the_bucket_begins_behind_it(tmp_path: Path) -> None:
+def test_a_replica_that_lacks_uploaded_records_restarts_at_the_bucket_end(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = FaultyStore(DirectoryStore(tmp_path / "bucket"))
         async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="100") as three:
@@ -169,7 +169,7 @@ def test_without_a_bucket_nothing_is_waited_for(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_restored_groups_go_on_where_the_bucket_says_they_were(tmp_path: Path) -> None:
+def test_restored_groups_resume_at_the_offsets_in_the_bucket(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = FaultyStore(MemoryStore())
         async with cluster(tmp_path) as made:

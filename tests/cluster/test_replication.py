@@ -15,7 +15,7 @@ MIN_ISR_2 = {"min.insync.replicas": "2"}
 
 
 @pytest.mark.parametrize("flush", ["Fsync", "Replicated"])
-def test_what_is_acknowledged_is_on_every_replica(tmp_path: Path, flush: str) -> None:
+def test_acknowledged_records_are_on_every_replica(tmp_path: Path, flush: str) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, flush=flush) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -46,7 +46,7 @@ def test_the_death_of_a_leader_loses_nothing_and_the_dead_one_joins_again(tmp_pa
     run(scenario())
 
 
-def test_a_lone_leader_refuses_what_two_must_have(tmp_path: Path) -> None:
+def test_a_leader_below_min_isr_rejects_writes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -80,7 +80,7 @@ def test_a_stopping_leader_hands_over_first(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_broker_that_nobody_waits_for_prepares_before_it_joins(tmp_path: Path) -> None:
+def test_a_broker_that_no_partition_needs_warms_up_before_it_joins(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)

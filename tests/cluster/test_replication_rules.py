@@ -64,7 +64,7 @@ async def eventually_leader(three: Trio) -> Broker:
     return leader
 
 
-def test_records_are_deleted_on_every_replica_in_sync_before_the_answer(tmp_path: Path) -> None:
+def test_delete_records_completes_after_all_in_sync_replicas_have_deleted(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, replica_fetch_wait_max_ms=str(LONG_MS)) as three:
             _, (late, _) = await all_in_sync(three)
@@ -113,7 +113,7 @@ def test_a_follower_that_ends_below_the_leaders_log_start_starts_over(
     run(scenario())
 
 
-def test_what_only_a_dead_leader_had_is_cut_when_it_returns(tmp_path: Path) -> None:
+def test_unreplicated_records_are_truncated_when_a_dead_leader_returns(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             leader, followers = await all_in_sync(three)
@@ -162,7 +162,7 @@ def test_acks_1_and_0_wait_for_no_follower(tmp_path: Path, flush: str) -> None:
     run(scenario())
 
 
-def test_who_waits_while_the_isr_falls_below_its_minimum_is_told(tmp_path: Path) -> None:
+def test_a_pending_produce_fails_when_the_isr_falls_below_the_minimum(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, lease_duration_ms="30000") as three:
             leader, followers = await all_in_sync(three)
@@ -257,7 +257,7 @@ def listeners_of(broker: Broker) -> str:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_a_leader_that_restarts_while_the_store_is_away(
+def test_a_leader_restarted_during_a_store_outage_keeps_replicating(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, *, clean: bool
 ) -> None:
     async def scenario() -> None:

@@ -60,7 +60,7 @@ def test_a_throttled_catch_up_takes_its_time(tmp_path: Path, direction: str) -> 
     run(scenario())
 
 
-def test_what_is_not_named_is_not_throttled(tmp_path: Path) -> None:
+def test_unlisted_replicas_are_not_throttled(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             names = {"follower.replication.throttled.replicas": "1:0,1:1,1:2", "min.insync.replicas": "2"}

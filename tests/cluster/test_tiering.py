@@ -38,7 +38,7 @@ def segments(bucket: MemoryStore) -> list[SegmentName]:
     return [one.name for one in parsed if one is not None and isinstance(one.name, SegmentName)]
 
 
-def test_what_is_only_in_the_bucket_is_read_as_if_it_were_here(tmp_path: Path) -> None:
+def test_offloaded_records_are_read_transparently(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = MemoryStore()
         async with trio(tmp_path, bucket=bucket) as three:
@@ -145,7 +145,7 @@ def test_a_new_replica_waits_until_the_open_segment_is_in_the_bucket(
     run(scenario())
 
 
-def test_a_broker_that_was_away_for_long_begins_behind_the_bucket(tmp_path: Path) -> None:
+def test_a_long_offline_follower_restarts_at_the_bucket_end(tmp_path: Path) -> None:
     async def scenario() -> None:
         config = {"internal.segment.bytes": "4000", "retention.ms": "-1"}
         async with trio(tmp_path, bucket=MemoryStore()) as three:
@@ -167,7 +167,7 @@ def test_a_broker_that_was_away_for_long_begins_behind_the_bucket(tmp_path: Path
     run(scenario())
 
 
-def test_a_partition_moves_while_the_bucket_is_away(tmp_path: Path) -> None:
+def test_a_partition_moves_during_a_bucket_outage(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = FaultyStore(MemoryStore())
         async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="100") as three:
@@ -247,7 +247,7 @@ async def timestamps(three: Trio, broker: Broker, timestamp: int) -> tuple[int, 
     return found.error_code, found.offset
 
 
-def test_offsets_of_both_tiers_are_told(tmp_path: Path) -> None:
+def test_list_offsets_covers_both_tiers(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, bucket=MemoryStore(), log_retention_check_interval_ms="100") as three:
             await started(three)
@@ -268,7 +268,7 @@ def test_offsets_of_both_tiers_are_told(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_bucket_that_is_away_costs_nothing_but_its_own_reads(tmp_path: Path) -> None:
+def test_a_bucket_outage_affects_only_remote_reads(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = FaultyStore(MemoryStore())
         async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="100") as three:

@@ -32,7 +32,7 @@ def test_a_broken_rule_is_noticed(rules: Rules) -> None:
         run_all(range(40), rules)
 
 
-def test_the_schedules_reach_what_they_are_for() -> None:
+def test_the_histories_reach_the_relevant_states() -> None:
     pages = scrubs = superseded = deleted = 0
     for seed in range(10):
         chaos = Chaos(seed)

@@ -221,7 +221,7 @@ def test_power_failure_at_every_step_of_completing_a_swap(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(6, in_slice=2))
-def test_what_recovery_may_cut_is_never_what_was_cleaned(seed: int) -> None:
+def test_recovery_never_truncates_cleaned_records(seed: int) -> None:
     """Unsynced appends, truncations and cleanings in turn, with a power failure somewhere."""
     rng = random.Random(seed)
     for _ in range(12):

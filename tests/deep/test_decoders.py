@@ -40,7 +40,7 @@ def _damaged(seed: bytes) -> st.SearchStrategy[bytes]:
 
 
 @BY_NAME
-def test_damaged_and_random_input_is_refused_as_documented(target: Target) -> None:
+def test_damaged_and_random_input_is_rejected_as_documented(target: Target) -> None:
     inputs = st.one_of(st.binary(max_size=200), st.sampled_from(target.seeds).flatmap(_damaged))
 
     @examples(150, suppress_health_check=list(HealthCheck))

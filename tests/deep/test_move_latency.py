@@ -181,6 +181,6 @@ def test_producers_hardly_feel_a_move() -> None:
     assert moved_s < 3 * MOVED_BATCHES * BATCH_BYTES / DISK_BYTES_PER_S + 5, "and it does not take for ever"
 
 
-def test_without_the_pace_they_would() -> None:
+def test_an_unpaced_move_slows_producers_down() -> None:
     before, during, _ = run(limited=False)
     assert during > 2 * before

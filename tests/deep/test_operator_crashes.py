@@ -16,7 +16,7 @@ from tests.harness.search import sample
 
 
 @pytest.mark.parametrize("write", sample(WRITES, in_slice=6))
-def test_the_next_operator_goes_on_where_one_was_killed(write: int) -> None:
+def test_the_next_operator_resumes_after_a_kill_at_any_write(write: int) -> None:
     async def scenario(stage: Stage) -> int:
         await down_and_up(stage)
         return len(stage.operators)
@@ -30,7 +30,7 @@ def test_a_broker_that_is_wanted_again_ends_first(write: int) -> None:
 
 
 @pytest.mark.parametrize("write", sample(WRITES[1::3], in_slice=2))
-def test_late_writes_of_another_operator_remove_nobody(write: int) -> None:
+def test_stale_writes_of_another_operator_remove_no_broker(write: int) -> None:
     """One of two stands still in the middle of a pass, and goes on when the brokers have gone and come back."""
 
     async def scenario(stage: Stage) -> None:

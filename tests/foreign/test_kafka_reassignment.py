@@ -109,7 +109,9 @@ def test_preferred_leaders_are_elected_after_another_order(
     assert (leader, there) == (other, target)
 
 
-def test_plans_that_cannot_be(cluster: Cluster, brokers: list[int], tmp_path: Path) -> None:
+def test_invalid_reassignment_plans_are_rejected(
+    cluster: Cluster, brokers: list[int], tmp_path: Path
+) -> None:
     topic = cluster.new_topic(partitions=1)
     before = replicas(cluster, topic)
     for target in ([4711], [brokers[0], brokers[0]]):

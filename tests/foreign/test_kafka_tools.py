@@ -74,7 +74,7 @@ def expected_line(offset: int, record: Record) -> bytes:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy", "lz4", "zstd"])
-def test_what_the_console_producer_sends_comes_back(cluster: Cluster, compression: str) -> None:
+def test_console_producer_records_round_trip(cluster: Cluster, compression: str) -> None:
     topic = cluster.new_topic()
     records = [clean(record) for record in real_records()]
     # fmt: off
@@ -124,7 +124,7 @@ def test_topics_create_describe_list_delete(cluster: Cluster) -> None:
     assert name not in cluster.java(TOPICS, "--list").decode().split()
 
 
-def test_topics_refusals(cluster: Cluster) -> None:
+def test_invalid_topic_commands_are_rejected(cluster: Cluster) -> None:
     name = cluster.new_topic()
     cluster.java(TOPICS, "--create", "--topic", name, ok=False)
     cluster.java(TOPICS, "--create", "--topic", f"{name}-b", "--config", "no.such.key=1", ok=False)

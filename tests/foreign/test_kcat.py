@@ -56,7 +56,7 @@ def plain(record: Record) -> Record:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy", "lz4", "zstd"])
-def test_what_kcat_produces_comes_back(cluster: Cluster, compression: str) -> None:
+def test_kcat_records_round_trip(cluster: Cluster, compression: str) -> None:
     topic = cluster.new_topic()
     records = real_records()
     stdin = b"".join(record.key + KEY_END + record.value + VALUE_END for record in records)

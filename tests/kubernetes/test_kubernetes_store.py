@@ -100,7 +100,9 @@ def test_a_list_of_many_pages_is_one_state(kubeconfig: str, namespace: str) -> N
     run(body())
 
 
-def test_what_the_schema_or_a_rule_refuses_is_invalid_with_its_words(kubeconfig: str, namespace: str) -> None:
+def test_a_schema_or_cel_violation_raises_invalid_with_the_server_message(
+    kubeconfig: str, namespace: str
+) -> None:
     async def body() -> None:
         store = KubernetesStore(cluster.open_api(kubeconfig), namespace)
         topic = await store.create(TOPIC, topic_object("a", partitions=3))
@@ -130,7 +132,7 @@ def test_a_namespace_or_kind_that_is_not_there_is_no_absent_object(kubeconfig: s
     run(body())
 
 
-def test_a_watch_sees_a_write_soon_after_its_answer(kubeconfig: str, namespace: str) -> None:
+def test_a_watch_sees_a_write_soon_after_its_response(kubeconfig: str, namespace: str) -> None:
     """Not a benchmark: a watch that polls, or that buffers, would take far longer than this."""
 
     async def body() -> list[float]:

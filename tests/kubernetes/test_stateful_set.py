@@ -37,7 +37,7 @@ POD = {
 }
 
 
-def test_what_a_cluster_asks_for_its_pods_gets_there(kubeconfig: str, namespace: str) -> None:
+def test_pod_settings_reach_the_stateful_set(kubeconfig: str, namespace: str) -> None:
     async def scenario() -> None:
         client = KubernetesClient(open_api(kubeconfig))
         try:

@@ -233,9 +233,7 @@ def login(port: int, secret: Object) -> bool:
         return False
 
 
-def test_who_is_declared_logs_in_and_who_is_deleted_does_not(
-    kubeconfig: str, namespace: str, tmp_path: Path
-) -> None:
+def test_a_user_can_authenticate_until_it_is_deleted(kubeconfig: str, namespace: str, tmp_path: Path) -> None:
     async def until(expected: bool, port: int, secret: Object) -> None:
         async with asyncio.timeout(120):
             while await asyncio.to_thread(login, port, secret) is not expected:

@@ -57,7 +57,7 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
     assert {name.partition("/")[2] for name in tracked} <= names
 
 
-def test_it_runs_in_an_empty_folder(wheel: Path, tmp_path: Path) -> None:
+def test_the_installed_wheel_runs_in_an_empty_directory(wheel: Path, tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=tmp_path)
     run(*PIP, "--python", "venv", "install", "--no-compile", wheel, folder=tmp_path)
     strandline = tmp_path / "venv" / "bin" / "strandline"

@@ -34,12 +34,12 @@ def test_a_leader_that_lost_bytes_to_a_failed_sync_does_not_lead_again_as_if_not
     check(*steps, flush="Replicated")
 
 
-def test_a_controller_that_held_everybody_for_dead_wakes_up_when_a_lease_is_renewed() -> None:
+def test_a_lease_renewal_wakes_a_controller_that_saw_all_brokers_dead() -> None:
     """It waited for something more than a renewal, for ever, while no partition had a leader."""
     check(Step(8.0, "watch-lag", {"host": "controller-0", "lag": 6.0, "lasts": 7.0}))
 
 
-def test_who_reads_offsets_from_a_coordinator_that_was_replaced_unawares_may_find_the_past() -> None:
+def test_a_deposed_coordinator_may_return_stale_offsets() -> None:
     """Cut off from the store alone, it told what was committed in its epoch: the price of invariant 3."""
     kept = ("slow-link", "store", "kill", "cut-brokers", "power-off", "isolate", "elect-preferred")
     schedule = draw(450)

@@ -80,7 +80,9 @@ class TestRealServer(StoreContract):
         super().test_a_part_of_a_key_may_be_longer_than_a_file_name(tmp_path)
 
 
-def test_a_wrong_secret_is_refused_by_name(monkeypatch: pytest.MonkeyPatch, bucket: str, prefix: str) -> None:
+def test_a_wrong_secret_is_rejected_by_name(
+    monkeypatch: pytest.MonkeyPatch, bucket: str, prefix: str
+) -> None:
     async def scenario() -> None:
         store = store_of(bucket, prefix)
         with pytest.raises(Rejected) as refusal:

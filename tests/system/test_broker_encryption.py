@@ -41,7 +41,7 @@ def answer_to(connection: socket.socket) -> bytes:
     return b""
 
 
-def test_three_processes_encrypt_and_refuse_strangers(tmp_path: Path) -> None:
+def test_three_processes_encrypt_and_reject_unknown_peers(tmp_path: Path) -> None:
     options = ("--config", "inter_broker_encryption=true")
     with DevCluster(tmp_path / "data", brokers=3, options=options) as cluster:
         place = ("--data-dir", cluster.data_dir)

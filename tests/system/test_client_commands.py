@@ -213,7 +213,7 @@ def test_lists_and_descriptions_take_the_formats_of_kubectl(shell: Shell) -> Non
     assert shell.out("delete", "topic/formats") == "topic/formats deleted\n"
 
 
-def test_what_cannot_be_read_is_named_with_its_line(shell: Shell) -> None:
+def test_invalid_input_is_reported_with_its_line(shell: Shell) -> None:
     error = shell.error("produce", "lines", "--key-separator", ":", text=b"a:1\n\nb\n")
     assert error == "Error: line 3 has no ':' between key and value (1 record written to lines)"
     assert "line 1 has a byte that is not UTF-8" in shell.error("produce", "lines", text=b"caf\xe9\n")
@@ -232,7 +232,7 @@ def test_an_unknown_topic_is_an_error_and_stays_unknown(shell: Shell) -> None:
     assert shell.out("topics", "delete", "payments") == "topic/payments deleted\n"
 
 
-def test_a_folder_that_is_named_wins_over_the_environment(shell: Shell) -> None:
+def test_the_data_dir_option_overrides_the_environment(shell: Shell) -> None:
     shell.out("produce", "here", text=b"x")
     listed = shell.out("topics", "--data-dir", ".strandline")
     assert listed.startswith("NAME")
@@ -311,7 +311,7 @@ def test_a_login_comes_from_a_file_and_never_from_the_command_line(shell: Shell)
     assert "--properties FILE" in refused
 
 
-def test_a_server_that_is_away_is_named_with_the_next_step(shell: Shell) -> None:
+def test_an_unreachable_server_is_reported_with_the_next_step(shell: Shell) -> None:
     with socket.socket() as silent:  # bound, so that nobody else answers there, and not listening
         silent.bind(("127.0.0.1", 0))
         server = f"127.0.0.1:{silent.getsockname()[1]}"

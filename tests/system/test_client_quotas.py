@@ -51,7 +51,7 @@ async def is_muted(client: Client, delay_s: float) -> None:
     assert now() - began > delay_s - 0.02
 
 
-def test_a_producer_over_its_quota_is_told_and_muted_and_others_are_not(tmp_path: Path) -> None:
+def test_only_the_producer_over_its_quota_is_throttled_and_muted(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             async with running(made) as broker:

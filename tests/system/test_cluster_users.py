@@ -96,7 +96,9 @@ def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) 
     run_on_real_time(scenario())
 
 
-def test_the_users_file_goes_on_working_beside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_users_file_works_alongside_cluster_users(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("strandline_broker.authentication.sasl.USERS_CHECK_INTERVAL_S", 0.05)
     file = Written(tmp_path / "users.json")
     file.users(alice="from-file", bob="from-file", __broker="x")

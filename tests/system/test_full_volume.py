@@ -84,7 +84,7 @@ def test_a_full_disk_has_room_again_soon_after(
         assert "live" in strandline("topics", "--data-dir", data)
 
 
-def test_a_cluster_starts_on_a_full_disk_and_can_be_told_to_delete(
+def test_a_cluster_starts_on_a_full_disk_and_accepts_deletions(
     volume: volumes.Volume, tmp_path: Path
 ) -> None:
     data = volume.path / "cluster"

@@ -49,7 +49,7 @@ async def peer(broker: Broker, token: str = TOKEN) -> PeerConnection:
     return await peers_with(token).connect(host, port)
 
 
-def test_nothing_is_answered_without_the_token(tmp_path: Path) -> None:
+def test_no_request_is_served_without_the_token(tmp_path: Path) -> None:
     async def test() -> None:
         async with broker_with_internal(tmp_path) as (made, broker):
             closed = broker.server.metrics.closed
@@ -142,7 +142,7 @@ def test_clients_cannot_fetch_as_a_replica(tmp_path: Path) -> None:
     run_on_real_time(test())
 
 
-def test_clients_are_not_told_of_the_listener(tmp_path: Path) -> None:
+def test_the_inter_broker_listener_is_not_advertised_to_clients(tmp_path: Path) -> None:
     async def test() -> None:
         async with broker_with_internal(tmp_path) as (made, broker):
             client = await made.connect(broker)

@@ -173,7 +173,7 @@ def test_a_service_account_logs_in_with_its_token(
 
 
 @every_login
-def test_a_service_account_without_rights_is_told_which_user_to_apply(
+def test_an_unauthorized_service_account_is_told_which_user_to_apply(
     tmp_path: Path, login: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     wanted = "apply a User in namespace shop with clusterRef.name"

@@ -133,7 +133,7 @@ def test_a_topic_has_details(tmp_path: Path) -> None:
     run_on_real_time(scenario())
 
 
-def test_a_page_that_knows_the_newest_overview_gets_a_short_answer(tmp_path: Path) -> None:
+def test_an_unchanged_overview_returns_an_empty_response(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             server = HttpServer(three.brokers[0], ttl_s=1000.0)

@@ -111,7 +111,7 @@ def test_scram_opens_the_connection(tmp_path: Path, mechanism: ScramMechanism, v
     run_on_real_time(test())
 
 
-def test_a_failure_is_answered_after_a_delay_that_holds_up_nobody_else(tmp_path: Path) -> None:
+def test_the_delay_after_a_failed_login_affects_no_other_client(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path, connection_failed_authentication_delay_ms="300") as here:
             wrong, right = await here.connect(), await here.connect()
@@ -131,7 +131,7 @@ def test_a_failure_is_answered_after_a_delay_that_holds_up_nobody_else(tmp_path:
     run(test())
 
 
-def test_an_unknown_mechanism_is_answered_with_the_known_ones(tmp_path: Path) -> None:
+def test_an_unknown_mechanism_returns_the_supported_ones(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path) as here:
             client = await here.connect()
@@ -173,7 +173,7 @@ def test_nothing_else_is_served_before(tmp_path: Path, caplog: pytest.LogCapture
     assert "data that is not a Kafka request before authentication" in caplog.text
 
 
-def test_versions_are_told_once_before_a_login(tmp_path: Path) -> None:
+def test_api_versions_is_allowed_once_before_authentication(tmp_path: Path) -> None:
     versions = {"client_software_name": "t", "client_software_version": "1"}
 
     async def test() -> None:
@@ -196,7 +196,7 @@ def test_versions_are_told_once_before_a_login(tmp_path: Path) -> None:
     run_on_real_time(test())
 
 
-def test_the_line_of_logins_by_plain_is_short(tmp_path: Path) -> None:
+def test_the_queue_of_plain_authentications_is_limited(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path) as here:
             crowd = [await here.connect() for _ in range(8)]
@@ -259,7 +259,7 @@ def test_raw_tokens_after_a_handshake_of_version_0(tmp_path: Path) -> None:
     run_on_real_time(test())
 
 
-def test_what_is_too_large_is_refused_until_the_client_is_known(
+def test_large_requests_are_rejected_before_authentication(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def test() -> None:
@@ -297,7 +297,7 @@ def test_authentication_takes_no_longer_than_it_may(tmp_path: Path) -> None:
     run(test())
 
 
-def test_clients_that_vanish_leave_nothing_behind(tmp_path: Path) -> None:
+def test_clients_that_disconnect_leak_no_state(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path) as here:
             for _ in range(20):
@@ -361,7 +361,7 @@ def test_a_changed_users_file_counts_for_the_next_login(
     run_on_real_time(test())
 
 
-def test_where_nobody_has_to_authenticate(tmp_path: Path) -> None:
+def test_sasl_requests_are_rejected_on_a_listener_without_sasl(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path) as here:
             client = await here.connect("OPEN")

@@ -67,7 +67,7 @@ def test_topics_without_tiering_are_whole(cluster):
     assert values[:50] == [b"p%d" % number for number in range(50)]
 
 
-def test_groups_go_on_where_they_were(cluster):
+def test_groups_keep_their_committed_offsets(cluster):
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
     (answer,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("readers")]).values()
     assert {(at.topic, at.partition): at.offset for at in answer.result(30).topic_partitions} == {
@@ -92,7 +92,7 @@ def test_settings_are_kept(cluster, topic, settings):
     assert {name: entries[name].value for name in settings} == settings
 
 
-def test_records_are_taken_behind_the_old_ones(cluster):
+def test_new_records_are_appended_after_the_old_ones(cluster):
     offsets = []
     producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
     producer.produce(

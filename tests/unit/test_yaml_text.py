@@ -32,7 +32,7 @@ def refusal(data: str | bytes) -> str:
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_what_windows_and_editors_save_reads_as_the_clean_file(encoding: str, line_end: str) -> None:
+def test_encodings_and_line_endings_do_not_change_the_result(encoding: str, line_end: str) -> None:
     assert read(TOPIC.replace("\n", line_end).encode(encoding)) == CLEAN
 
 
@@ -67,7 +67,7 @@ def test_joined_files_have_the_marks_of_all() -> None:
         ('{"a": [1, 2}', "line 1"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_line(text: str | bytes, why: str) -> None:
+def test_errors_name_their_line(text: str | bytes, why: str) -> None:
     assert why in refusal(text)
 
 

@@ -53,7 +53,7 @@ def lease(broker_id: int, certificate: str = "", *, held: bool = True) -> Broker
         ([lease(1, held=False), lease(2, "c")], []),
     ],
 )
-def test_plain_is_for_clusters_with_a_broker_that_does_not_encrypt(
+def test_plaintext_is_allowed_only_while_a_broker_does_not_encrypt(
     others: list[BrokerLease], plain: list[int]
 ) -> None:
     for own in (lease(0), lease(0, "c")):
@@ -93,7 +93,7 @@ def test_a_volume_keeps_its_key(tmp_path: Path, caplog: pytest.LogCaptureFixture
         load_or_create_key(str(tmp_path / "none"), 1)
 
 
-def test_no_clock_decides_whether_a_certificate_counts() -> None:
+def test_peer_certificates_never_expire() -> None:
     certificate = x509.load_pem_x509_certificate(KEYS[0])
     assert certificate.not_valid_before_utc.year == 1970
     assert certificate.not_valid_after_utc.year == 9999
@@ -188,7 +188,7 @@ def test_brokers_that_their_leases_name_encrypt(
     assert "PRIVATE" not in caplog.text
 
 
-def test_a_stranger_with_a_certificate_and_the_token_is_refused(
+def test_an_unknown_certificate_is_rejected_despite_a_valid_token(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -208,7 +208,7 @@ def test_a_stranger_with_a_certificate_and_the_token_is_refused(
     assert "its certificate is in no Lease of this cluster" in caplog.text
 
 
-def test_nobody_can_stand_in_for_a_broker(tmp_path: Path) -> None:
+def test_a_broker_cannot_be_impersonated(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with nodes(tmp_path, True, True, True) as (one, two, other):
             with pytest.raises(PeerError, match="certificate does not match its Lease"):
@@ -220,7 +220,7 @@ def test_nobody_can_stand_in_for_a_broker(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_who_does_not_encrypt_is_refused_as_soon_as_all_others_do(
+def test_plaintext_is_rejected_once_all_brokers_encrypt(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -244,7 +244,7 @@ def test_who_does_not_encrypt_is_refused_as_soon_as_all_others_do(
     assert "the inter-broker listener requires TLS" in caplog.text
 
 
-def test_what_is_no_certificate_shuts_nobody_else_out(
+def test_an_invalid_certificate_in_a_lease_does_not_affect_other_brokers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -258,7 +258,7 @@ def test_what_is_no_certificate_shuts_nobody_else_out(
     assert len(caplog.text) < 4_000
 
 
-def test_the_key_never_stands_in_a_lease() -> None:
+def test_the_private_key_is_never_in_a_lease() -> None:
     view: Any = Leases()
     tls = PeerTls(KEYS[0], 0, view, Any)
     der = ssl.PEM_cert_to_DER_cert(KEYS[0].decode()[KEYS[0].decode().index(ssl.PEM_HEADER) :])

@@ -80,7 +80,9 @@ def test_an_issuer_is_found_by_its_name_and_may_change_its_keys(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("answer", ["[]", "{", '{"keys": []}', "x" * (2 << 20)])
-def test_answers_that_are_no_keys(tmp_path: Path, answer: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_key_responses_leave_authentication_unavailable(
+    tmp_path: Path, answer: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def reply(_: web.Request) -> web.Response:
         return web.Response(text=answer)
 

@@ -107,7 +107,7 @@ def patch(store: ClusterStore, obj: Object, **more: Any) -> Any:
         (404, '{"kind": "Status", "message": "not found", "details": {"kind": "namespaces", "name": "x"}}', {}, None),
     ],
 )  # fmt: skip
-def test_what_says_nothing_of_the_object_is_unavailable(
+def test_errors_unrelated_to_the_object_raise_unavailable(
     code: int, body: str, headers: dict[str, str], retry_after_s: float | None
 ) -> None:
     async def body_() -> None:
@@ -130,7 +130,7 @@ def test_what_says_nothing_of_the_object_is_unavailable(
     run(body_())
 
 
-def test_a_failed_test_and_a_refused_schema_are_told_apart() -> None:
+def test_a_failed_precondition_differs_from_a_schema_violation() -> None:
     refused = status(
         422, "Invalid", 'Topic "a" is invalid: spec.partitions: Invalid value: partitions cannot be decreased',
         causes=[{"reason": "FieldValueInvalid", "message": "partitions cannot be decreased", "field": "spec.partitions"}],
@@ -224,7 +224,7 @@ def test_a_list_of_many_pages_is_one_state() -> None:
     run(body())
 
 
-def test_a_list_whose_continuation_expired_begins_again_but_not_for_ever() -> None:
+def test_an_expired_list_restarts_a_limited_number_of_times() -> None:
     async def body() -> None:
         async with fake() as (server, store):
             for index in range(101):
@@ -322,7 +322,7 @@ def test_a_watch_on_a_silent_connection_ends(kind: str) -> None:
         },
     ],
 )  # fmt: skip
-def test_history_that_is_not_kept_is_gone_wherever_it_is_said(status_object: dict[str, Any]) -> None:
+def test_expired_history_always_raises_gone(status_object: dict[str, Any]) -> None:
     async def in_stream(request: web.Request) -> web.StreamResponse:
         stream = web.StreamResponse()
         await stream.prepare(request)
@@ -369,7 +369,7 @@ def test_nonsense_in_a_stream_is_unavailable(line: bytes) -> None:
     run(body())
 
 
-def test_closing_the_store_ends_watches_and_refuses_further_calls() -> None:
+def test_closing_the_store_ends_watches_and_rejects_further_calls() -> None:
     async def body() -> None:
         async with fake() as (server, store):
             watching = asyncio.create_task(collect(store.watch(TOPIC, "0"), 1))
@@ -391,7 +391,7 @@ def test_closing_the_store_ends_watches_and_refuses_further_calls() -> None:
 # -- connections --
 
 
-def test_broken_answers_and_connections_are_unavailable() -> None:
+def test_broken_responses_and_connections_raise_unavailable() -> None:
     async def reset(request: web.Request) -> web.StreamResponse:
         assert request.transport is not None
         request.transport.abort()
@@ -438,7 +438,7 @@ def test_a_server_that_does_not_listen_is_unavailable() -> None:
         run(body())
 
 
-def test_an_answer_without_end_is_not_kept() -> None:
+def test_an_oversized_response_is_rejected() -> None:
     async def body() -> None:
         async with fake(answer(200, "x" * 2000), limits=ApiLimits(response_bytes=1000)) as (_, store):
             with pytest.raises(Unavailable, match="1000 bytes"):
@@ -447,7 +447,7 @@ def test_an_answer_without_end_is_not_kept() -> None:
     run(body())
 
 
-def test_requests_at_once_are_bounded_and_who_waits_too_long_is_told() -> None:
+def test_concurrent_requests_are_limited_and_queued_ones_time_out() -> None:
     async def body() -> None:
         at_once, most = 0, 0
         release = asyncio.Event()

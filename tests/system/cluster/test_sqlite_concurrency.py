@@ -104,7 +104,7 @@ def test_a_watch_sees_what_another_process_writes(tmp_path: Path) -> None:
     run(body())
 
 
-def test_who_writes_very_much_lets_others_write_meanwhile(tmp_path: Path) -> None:
+def test_a_busy_writer_does_not_starve_other_writers(tmp_path: Path) -> None:
     async def body() -> None:
         path = tmp_path / "cluster.db"
         # As much work as very large objects make.

@@ -30,7 +30,7 @@ def turns_during(look: Awaitable[Any]) -> tuple[Any, int]:
     return asyncio.run(count())
 
 
-def test_a_large_batch_is_looked_into_beside_the_loop() -> None:
+def test_a_lookup_in_a_large_batch_does_not_block_the_loop() -> None:
     log = Log.open(SimDisk(), "t-0", LogConfig(), now_ms=NOW_MS, clean=False)
     large = many_records(100_000)
     large[35:43] = (NOW_MS + 5).to_bytes(8, "big")  # a later time than that of any of its records
@@ -44,7 +44,7 @@ def test_a_large_batch_is_looked_into_beside_the_loop() -> None:
     assert turns > 20
 
 
-def test_many_headers_are_looked_at_in_turns() -> None:
+def test_a_scan_of_many_batch_headers_yields_to_the_loop() -> None:
     log = Log.open(SimDisk(), "t-0", LogConfig(), now_ms=NOW_MS, clean=False)
     append(log, make_batch(1, timestamp=NOW_MS + 9))
     for _ in range(20):
@@ -58,7 +58,7 @@ def test_many_headers_are_looked_at_in_turns() -> None:
     assert turns > 4
 
 
-def test_a_look_that_nobody_waits_for_ends() -> None:
+def test_a_cancelled_lookup_stops_scanning() -> None:
     looked = 0
 
     def work() -> None:

@@ -348,7 +348,7 @@ def test_partitions_as_json() -> None:
     run(main())
 
 
-def test_rates_look_back_one_to_two_samples() -> None:
+def test_rates_span_the_last_one_to_two_samples() -> None:
     partition = fake_partition("a", 0)
     sampler = RateSampler()
     assert sampler.rates(partition, 0.0) == (0.0, 0.0, 0.0, 0.0)
@@ -402,7 +402,7 @@ def test_how_full_the_disk_is_as_metrics_and_json() -> None:
     run(main())
 
 
-def test_who_asks_often_costs_no_more_than_who_asks_once_a_second() -> None:
+def test_frequent_requests_share_one_computed_response() -> None:
     class Counted(Replicas):
         looks = 0
 
@@ -433,7 +433,7 @@ def test_who_asks_often_costs_no_more_than_who_asks_once_a_second() -> None:
     run(main())
 
 
-def test_connections_that_ask_nothing_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_do_not_lock_out_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "MAX_HTTP_CONNECTIONS", 5)
     monkeypatch.setattr(http, "HTTP_IDLE_S", 0.05)
     monkeypatch.setattr(http, "_SAMPLE_INTERVAL_S", 0.05)
@@ -456,7 +456,7 @@ def test_connections_that_ask_nothing_keep_nobody_out(monkeypatch: pytest.Monkey
     run(main())
 
 
-def test_nobody_is_closed_while_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_connection_is_closed_below_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "MAX_HTTP_CONNECTIONS", 8)
 
     async def main() -> None:
@@ -479,7 +479,7 @@ def test_nobody_is_closed_while_there_is_room(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
-def test_without_a_host_it_answers_both_families() -> None:
+def test_an_empty_host_listens_on_ipv4_and_ipv6() -> None:
     async def main() -> None:
         with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as free:
             port = free.getsockname()[1]

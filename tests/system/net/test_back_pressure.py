@@ -34,7 +34,7 @@ def test_a_client_that_never_reads_is_not_read_from() -> None:
     run(scenario)
 
 
-def test_answers_behind_a_pending_one_count_as_backlog() -> None:
+def test_responses_queued_after_a_pending_one_count_as_backlog() -> None:
     async def scenario() -> None:
         async with serving(output_backlog_bytes=1 << 20) as here:
             here.handler.big = frame(b"b" * 100_000)
@@ -74,7 +74,7 @@ def test_requests_in_flight_are_bounded() -> None:
     run(scenario)
 
 
-def test_answers_behind_a_pending_one_count_as_in_flight() -> None:
+def test_responses_queued_after_a_pending_one_count_as_in_flight() -> None:
     async def scenario() -> None:
         async with serving(max_in_flight_requests=10) as here:
             client = await here.client()
@@ -100,7 +100,7 @@ def test_a_client_that_reads_nothing_for_long_is_idle() -> None:
     run(scenario)
 
 
-def test_a_throttled_connection_is_answered_and_not_read_for_a_while() -> None:
+def test_a_throttled_connection_gets_its_responses_but_is_not_read() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client, other = await here.client(), await here.client()

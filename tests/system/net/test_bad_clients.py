@@ -53,7 +53,7 @@ def test_bad_bytes_close_their_connection_with_a_reason(
     assert "127.0.0.1" in caplog.text
 
 
-def test_what_came_before_a_bad_request_is_answered() -> None:
+def test_requests_before_a_bad_one_get_their_responses() -> None:
     async def scenario() -> None:
         async with serving() as here:
             for bad in (frame(b"v"), frame(b"x"), struct.pack(">i", -5)):
@@ -71,7 +71,7 @@ def test_what_came_before_a_bad_request_is_answered() -> None:
     run(scenario)
 
 
-def test_the_handler_may_close_after_its_answer() -> None:
+def test_the_handler_may_close_after_its_response() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -106,7 +106,7 @@ def test_a_failing_end_of_burst_closes_only_the_connection_that_caused_it() -> N
     run(scenario)
 
 
-def test_a_failing_connection_lost_harms_nobody() -> None:
+def test_a_failing_connection_lost_callback_affects_no_other_client() -> None:
     class Failing(ScriptedHandler):
         def connection_lost(self, conn: object, /) -> None:
             raise RuntimeError("a bug")
@@ -178,7 +178,7 @@ def test_time_while_we_do_not_read_does_not_count_against_a_frame() -> None:
     run(scenario)
 
 
-def test_nor_does_time_while_too_much_is_unsent() -> None:
+def test_backpressure_pauses_do_not_count_against_the_frame_timeout() -> None:
     async def scenario() -> None:
         async with serving(
             frame_timeout_ms=150, slow_frame_grace_ms=150, output_backlog_bytes=100_000
@@ -198,7 +198,7 @@ def test_nor_does_time_while_too_much_is_unsent() -> None:
     run(scenario)
 
 
-def test_idle_connections_are_closed_but_not_those_that_wait_for_an_answer() -> None:
+def test_idle_connections_are_closed_unless_a_response_is_pending() -> None:
     async def scenario() -> None:
         async with serving(idle_timeout_ms=300) as here:
             idle, waiting, busy = [await here.client() for _ in range(3)]
@@ -215,7 +215,7 @@ def test_idle_connections_are_closed_but_not_those_that_wait_for_an_answer() -> 
     run(scenario)
 
 
-def test_a_half_closed_client_still_gets_its_answers() -> None:
+def test_a_half_closed_client_still_gets_its_responses() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -277,7 +277,7 @@ def test_logs_do_not_grow_with_the_number_of_bad_clients(caplog: pytest.LogCaptu
     assert len(caplog.records) == 10
 
 
-def test_a_good_client_goes_on_beside_all_of_them() -> None:
+def test_a_good_client_is_served_next_to_all_bad_ones() -> None:
     async def scenario() -> None:
         limits = {
             "max_frame_bytes": 1 << 20,
@@ -340,7 +340,7 @@ def test_a_good_client_goes_on_beside_all_of_them() -> None:
     run(scenario)
 
 
-def test_http_is_answered_where_it_is_served_and_only_before_anything_else() -> None:
+def test_http_is_served_only_if_enabled_and_as_the_first_request() -> None:
     request = b"POST /token HTTP/1.1\r\n\r\n"
 
     async def scenario() -> None:

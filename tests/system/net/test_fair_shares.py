@@ -47,7 +47,7 @@ async def apart(**limits: int) -> AsyncIterator[tuple[Server, dict[str, int]]]:
         assert server._hub.unsent == 0
 
 
-def test_half_a_small_request_is_cut_off_once_somebody_waits() -> None:
+def test_a_partial_small_request_is_cut_off_when_others_need_memory() -> None:
     async def scenario() -> None:
         async with serving(small_frame_grace_ms=100, more=LITTLE) as here:
             slow = await here.client()
@@ -60,7 +60,7 @@ def test_half_a_small_request_is_cut_off_once_somebody_waits() -> None:
     run(scenario)
 
 
-def test_nobody_is_hurried_while_nobody_waits() -> None:
+def test_a_slow_client_is_tolerated_while_memory_is_free() -> None:
     async def scenario() -> None:
         async with serving(small_frame_grace_ms=100, more=LITTLE) as here:
             slow = await here.client()
@@ -88,7 +88,7 @@ def test_clients_that_use_up_their_memory_leave_others_theirs(others: str) -> No
     run(scenario)
 
 
-def test_who_logs_in_takes_memory_with_the_clients() -> None:
+def test_an_authenticated_connection_moves_to_the_client_memory_pool() -> None:
     async def scenario() -> None:
         async with apart(**LITTLE) as (server, ports):
             client = await Client.connect(ports["SASL"])
@@ -103,7 +103,7 @@ def test_who_logs_in_takes_memory_with_the_clients() -> None:
     run(scenario)
 
 
-def test_answers_that_nobody_reads_have_a_bound_in_all() -> None:
+def test_unread_responses_have_a_total_limit() -> None:
     most, answer = 4 << 20, 1 << 20
 
     async def scenario() -> None:
@@ -126,7 +126,7 @@ def test_answers_that_nobody_reads_have_a_bound_in_all() -> None:
     run(scenario)
 
 
-def test_the_oldest_stranger_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_unauthenticated_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EVICTION_GRACE_S", 0.0)
 
     async def scenario() -> None:
@@ -197,7 +197,7 @@ class Crowd:
         return True
 
 
-def test_no_address_takes_more_than_half_of_the_places() -> None:
+def test_no_address_takes_more_than_half_of_the_connection_slots() -> None:
     crowd = Crowd(6)
     assert [crowd.come("a", float(second)) for second in range(5)] == [True] * 5
     assert crowd.closed == [0, 1]
@@ -207,7 +207,7 @@ def test_no_address_takes_more_than_half_of_the_places() -> None:
     assert crowd.closed == [0, 1, 2], "the oldest of all"
 
 
-def test_who_may_still_be_busy_with_a_login_keeps_the_place() -> None:
+def test_a_recent_unauthenticated_connection_is_not_evicted() -> None:
     crowd = Crowd(4)
     assert crowd.come("a", 0.0)
     assert crowd.come("a", 0.5)

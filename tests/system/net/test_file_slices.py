@@ -26,7 +26,7 @@ def log_file(tmp_path: Path, content: bytes) -> Path:
 
 
 @pytest.mark.parametrize("descriptor", [True, False])
-def test_file_ranges_of_all_sizes_between_other_answers(
+def test_file_ranges_of_all_sizes_between_other_responses(
     log_file: Path, content: bytes, descriptor: bool
 ) -> None:
     async def scenario() -> None:
@@ -110,7 +110,7 @@ def test_a_file_that_is_shorter_than_promised_ends_the_connection(
     run(scenario)
 
 
-def test_pending_answers_with_ranges_keep_their_order(log_file: Path, content: bytes) -> None:
+def test_pending_responses_with_file_ranges_keep_their_order(log_file: Path, content: bytes) -> None:
     async def scenario() -> None:
         file = ReadOnlyFile(log_file)
         async with serving() as here:

@@ -60,7 +60,7 @@ def test_large_frames_cut_anywhere() -> None:
     run(scenario)
 
 
-def test_a_large_frame_behind_a_muting_request() -> None:
+def test_a_large_frame_after_a_muting_request() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -93,7 +93,7 @@ async def _hold_all_buffers(here: Serving) -> list[Client]:
     return holders
 
 
-def test_when_memory_is_used_up_large_requests_wait_in_line_and_small_ones_go_on() -> None:
+def test_exhausted_memory_queues_large_requests_but_not_small_ones() -> None:
     async def scenario() -> None:
         async with serving(more=FOUR_MIB) as here:
             holders = await _hold_all_buffers(here)
@@ -118,7 +118,7 @@ def test_when_memory_is_used_up_large_requests_wait_in_line_and_small_ones_go_on
     run(scenario)
 
 
-def test_a_client_that_leaves_the_line_does_not_stop_it() -> None:
+def test_a_client_that_disconnects_does_not_block_the_memory_queue() -> None:
     async def scenario() -> None:
         async with serving(more=FOUR_MIB) as here:
             holders = await _hold_all_buffers(here)
@@ -175,7 +175,7 @@ def test_slow_holders_are_cut_off_when_others_wait() -> None:
     run(scenario)
 
 
-def test_many_kept_rests_leave_room_for_others() -> None:
+def test_buffered_partial_frames_leave_memory_for_other_clients() -> None:
     async def scenario() -> None:
         # The small share is 160 KiB; every muted connection keeps some 50 KB of further requests.
         async with serving(max_frame_bytes=MIB, request_memory_bytes=1_310_720) as here:

@@ -72,7 +72,7 @@ def _send_for_ever(stream: Stream, data: bytes) -> None:
         stream.send([data])
 
 
-def test_a_full_socket_blocks_and_the_writer_says_when_it_goes_on() -> None:
+def test_a_full_socket_blocks_until_the_writer_callback_fires() -> None:
     async def scenario() -> None:
         listener, near, far = await _pair(LocalNetwork())
         data = bytes(1 << 20)
@@ -115,7 +115,7 @@ def test_an_exception_in_accepted_does_not_end_the_listener(caplog: pytest.LogCa
     assert "cannot set up an accepted connection" in caplog.text
 
 
-def test_connecting_to_nobody() -> None:
+def test_connecting_to_a_closed_port_and_binding_a_busy_one_fail() -> None:
     async def scenario() -> None:
         with socket.socket() as sock:
             sock.bind(("127.0.0.1", 0))
@@ -128,7 +128,7 @@ def test_connecting_to_nobody() -> None:
     run(scenario)
 
 
-def test_sockets_are_set_up_for_small_answers_and_silent_peers() -> None:
+def test_sockets_have_nodelay_and_keepalive() -> None:
     async def scenario() -> None:
         listener, near, far = await _pair(LocalNetwork())
         for stream in (near, far):

@@ -16,7 +16,7 @@ from strandline_broker.seams.disk import Buffer
 from strandline_broker.seams.network import Stream
 
 
-def test_answers_one_request() -> None:
+def test_responds_to_one_request() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -71,7 +71,7 @@ def test_byte_by_byte() -> None:
     run(scenario)
 
 
-def test_answers_wait_behind_a_pending_one() -> None:
+def test_responses_wait_for_an_earlier_pending_one() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -108,7 +108,7 @@ def test_any_order_of_completion_gives_the_order_of_requests() -> None:
     run(scenario)
 
 
-def test_requests_without_an_answer() -> None:
+def test_requests_without_a_response_keep_the_order() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()
@@ -142,7 +142,7 @@ def test_mute_stops_handling_and_keeps_what_was_received() -> None:
     run(scenario)
 
 
-def test_mute_behind_a_pending_answer() -> None:
+def test_mute_after_a_pending_response() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client()

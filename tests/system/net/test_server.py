@@ -105,7 +105,7 @@ def test_ipv6_and_all_addresses() -> None:
     run(scenario)
 
 
-def test_accepting_goes_on_after_running_out_of_descriptors() -> None:
+def test_accepting_resumes_after_running_out_of_descriptors() -> None:
     async def scenario() -> None:
         async with serving() as here:
             before = await here.client()
@@ -134,7 +134,7 @@ def test_accepting_goes_on_after_running_out_of_descriptors() -> None:
     run(scenario)
 
 
-def test_close_sends_open_answers_first() -> None:
+def test_close_sends_outstanding_responses_first() -> None:
     async def scenario() -> None:
         async with serving() as here:
             clients = [await here.client() for _ in range(3)]
@@ -180,7 +180,7 @@ def test_close_does_not_wait_beyond_its_deadline() -> None:
     run(scenario)
 
 
-def test_close_reads_what_is_left_so_that_answers_are_not_lost() -> None:
+def test_close_drains_the_input_so_that_responses_are_not_lost() -> None:
     async def scenario() -> None:
         async with serving() as here:
             client = await here.client(receive_buffer=4096)
@@ -209,6 +209,6 @@ def test_close_reads_what_is_left_so_that_answers_are_not_lost() -> None:
         ({"request_memory_bytes": 100 * 1024 * 1024}, "request_memory_bytes must be at least"),
     ],
 )
-def test_limits_that_cannot_work_are_refused(limits: dict[str, int], text: str) -> None:
+def test_limits_that_cannot_work_are_rejected(limits: dict[str, int], text: str) -> None:
     with pytest.raises(ValueError, match=text):
         Limits(**limits)

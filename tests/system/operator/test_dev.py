@@ -244,7 +244,7 @@ def test_a_new_broker_waits_for_its_port(tmp_path: Path) -> None:
         eventually(dev, told)
 
 
-def test_the_same_folder_resumes_and_belongs_to_one_supervisor(tmp_path: Path) -> None:
+def test_a_data_directory_resumes_and_allows_only_one_supervisor(tmp_path: Path) -> None:
     manifests = tmp_path / "manifests"
     manifests.mkdir()
     (manifests / "orders.yaml").write_text(TOPIC % ("orders", 3))
@@ -300,7 +300,7 @@ def test_manifests_are_followed(tmp_path: Path) -> None:
         dev.line("is missing; nothing is changed")
 
 
-def test_a_broker_that_cannot_start_ends_it_with_its_last_words(tmp_path: Path) -> None:
+def test_a_broker_that_cannot_start_stops_dev_and_shows_its_output(tmp_path: Path) -> None:
     for code, attempts in (("2", 1), ("1", 3)):
         dev = Dev(tmp_path / code, "--brokers", "1", fail=("--fail", code))
         dev.line("broker 0 does not start")
@@ -439,7 +439,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         (("broker", "--config", "/nowhere"), 1, "/nowhere"),
     ],
 )
-def test_wrong_usage_and_refusals(
+def test_usage_errors_and_rejected_commands(
     tmp_path: Path, arguments: tuple[str, ...], code: int, message: str
 ) -> None:
     if arguments[0] == "dev":

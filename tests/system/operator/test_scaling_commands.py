@@ -78,7 +78,7 @@ def test_a_stopped_cluster_can_be_scaled(data: Path) -> None:
     assert "4 -> 3 brokers" in shown.stderr
 
 
-def test_brokers_are_cordoned_drained_and_taken_back(data: Path) -> None:
+def test_cordon_drain_and_uncordon_update_the_spec(data: Path) -> None:
     assert "brokers 0 and 2 take no new partitions" in call(data, "cordon", "0", "broker-2").stdout
     assert "broker 1 hands over all partitions and keeps running" in call(data, "drain", "1").stdout
     assert (spec_of(data)["cordonedBrokers"], spec_of(data)["drainedBrokers"]) == ([0, 2], [1])
@@ -110,7 +110,7 @@ def test_the_number_of_brokers_is_read_as_people_say_it(data: Path, words: str) 
         (("rebalance", "--run", "--leaving", "1,2"), 2, "strandline drain 1 2"),
     ],
 )
-def test_wrong_input_is_answered_with_the_right_command(
+def test_wrong_input_suggests_the_right_command(
     data: Path, arguments: tuple[str, ...], code: int, message: str
 ) -> None:
     before = spec_of(data)
@@ -148,7 +148,7 @@ PLAN = [
 ]
 
 
-def test_it_is_said_what_is_left_to_do() -> None:
+def test_the_remaining_scaling_steps_are_reported() -> None:
     assert seen(2, 2).unfinished() == ""
     assert seen(3, 2).unfinished() == "waiting for broker 2 to serve"
     assert seen(3, 3).unfinished() == "planning which partitions move to broker 2"
@@ -167,7 +167,7 @@ def test_it_is_said_what_is_left_to_do() -> None:
     )
 
 
-def test_a_refusal_names_the_way_back() -> None:
+def test_a_rejected_change_prints_the_commands_that_undo_it() -> None:
     refused = rebalance({"phase": "Refused", "message": "no"}, leaving=(1, 2))
     found = seen(2, 3, refused, spec={"drainedBrokers": [1]})
     assert found.rejected_rebalance is refused

@@ -39,7 +39,7 @@ def lease(broker_id: int, http: Endpoint | None) -> BrokerLease:
         (Endpoint("::", 80), Endpoint("pod-0.brokers", 80)),
     ],
 )
-def test_where_a_broker_is_asked(http: Endpoint | None, reached: Endpoint | None) -> None:
+def test_the_http_endpoint_comes_from_the_lease(http: Endpoint | None, reached: Endpoint | None) -> None:
     assert http_endpoint(lease(0, http), "INTERNAL") == reached
 
 
@@ -130,7 +130,7 @@ async def flood(_: web.Request) -> web.Response:
     return web.Response(body=bytes(3000))
 
 
-def test_the_sum_of_two_brokers_is_told() -> None:
+def test_the_sizes_of_two_brokers_are_summed() -> None:
     async def scenario() -> None:
         three = Brokers(0, 1)
         async with serving(three.answer(100, 10)) as one, serving(three.answer(50, 5)) as other:
@@ -155,7 +155,7 @@ def test_a_topic_without_a_bucket_has_a_size() -> None:
 
 
 @pytest.mark.parametrize("handler", [hang, refuse, redirect, garbage, flood])
-def test_a_broker_that_does_not_answer_leaves_what_was_known(
+def test_an_unresponsive_broker_keeps_its_last_known_sizes(
     handler: Handler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tier_poller, "MAX_RESPONSE_BYTES", 2000)

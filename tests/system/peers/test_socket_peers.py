@@ -35,7 +35,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     idle_clock.run(main())
 
 
-def test_requests_and_answers_of_every_size(tmp_path: Path) -> None:
+def test_requests_and_responses_of_every_size(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with between_brokers(tmp_path) as here:
             connection = await here.peers().connect("127.0.0.1", here.port)
@@ -54,7 +54,7 @@ def test_requests_and_answers_of_every_size(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_wrong_token_is_refused_and_appears_nowhere(
+def test_a_wrong_token_is_rejected_and_appears_nowhere(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -235,7 +235,7 @@ def test_a_server_that_does_not_prove_itself_gets_no_request(behaviour: str, why
     run(scenario())
 
 
-def test_nobody_there_and_nobody_answering() -> None:
+def test_a_closed_port_and_a_silent_server_raise_peer_error() -> None:
     async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
             port = silent.getsockname()[1]
@@ -271,7 +271,7 @@ def test_a_connect_that_is_given_up_leaves_nothing_open(monkeypatch: pytest.Monk
     run(scenario())
 
 
-def test_what_a_server_does_to_a_request(tmp_path: Path) -> None:
+def test_a_server_failure_during_a_request_closes_the_connection(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with between_brokers(tmp_path) as here:
             peers = here.peers(request_timeout_s=0.2, max_response_bytes=1 << 20)

@@ -180,7 +180,7 @@ def test_a_shared_credentials_file_is_read_again(
     run(scenario())
 
 
-def test_refused_credentials_leave_no_client_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_credentials_leak_no_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s3_client, "RENEWAL_INTERVAL_S", 0.0)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "revoked")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s")
@@ -244,7 +244,7 @@ def test_a_web_identity_is_exchanged_for_a_role(tmp_path: Path, monkeypatch: pyt
     run(scenario())
 
 
-def test_a_server_that_refuses_checksum_headers_gets_md5(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_that_rejects_checksum_headers_gets_md5(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "first")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s")
 

@@ -211,7 +211,7 @@ def test_an_upload_survives(endpoint: str, bucket: str, harm: Harm, size: int) -
 
 
 @pytest.mark.parametrize("size", [MIB, 6 * MIB], ids=["one-request", "parts"])
-def test_a_conditional_upload_whose_answer_is_lost_is_known_again(
+def test_a_conditional_upload_with_a_lost_response_is_recognized(
     endpoint: str, bucket: str, size: int
 ) -> None:
     async def scenario() -> None:
@@ -249,7 +249,7 @@ def test_a_delete_may_land_after_its_sender_gave_up(endpoint: str, bucket: str) 
     run(scenario())
 
 
-def test_a_bucket_that_is_not_there_is_said_to_be(endpoint: str) -> None:
+def test_a_missing_bucket_is_reported(endpoint: str) -> None:
     async def scenario() -> None:
         store = quick(store_of(endpoint, "nowhere"))
         for work in (store.get("a"), store.put("a", [b"x"]), keys(store, ""), store.delete(["a"])):
@@ -261,7 +261,7 @@ def test_a_bucket_that_is_not_there_is_said_to_be(endpoint: str) -> None:
     run(scenario())
 
 
-def test_nobody_home_is_unavailable(endpoint: str) -> None:
+def test_a_closed_port_raises_unavailable(endpoint: str) -> None:
     async def scenario() -> None:
         with socket.socket() as unused:
             unused.bind(("127.0.0.1", 0))
@@ -273,9 +273,7 @@ def test_nobody_home_is_unavailable(endpoint: str) -> None:
     run(scenario())
 
 
-def test_without_credentials_it_is_said_what_is_missing(
-    monkeypatch: pytest.MonkeyPatch, endpoint: str
-) -> None:
+def test_missing_credentials_are_reported(monkeypatch: pytest.MonkeyPatch, endpoint: str) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -345,7 +343,7 @@ def test_the_probe_finds_what_the_server_can_do(endpoint: str, bucket: str) -> N
     run(scenario())
 
 
-def test_a_segment_is_read_through_everything_that_can_happen_to_answers(endpoint: str, bucket: str) -> None:
+def test_a_segment_is_read_despite_every_response_fault(endpoint: str, bucket: str) -> None:
     log = pattern(9 * MIB + 77)
     made = build(info_of(100, 40), FileLike(log), companions_of(40))
     harms = [

@@ -176,7 +176,9 @@ def test_alter_configs_replaces_everything(version: int) -> None:
         ("missing", [("nonsense", SET, "1")], ErrorCode.INVALID_CONFIG, "Unknown topic config"),
     ],
 )
-def test_what_topics_refuse(name: str, steps: list[Step], error: ErrorCode, text: str) -> None:
+def test_invalid_topic_configs_are_rejected(
+    name: str, steps: list[Step], error: ErrorCode, text: str
+) -> None:
     async def main() -> None:
         async with broker() as fake:
             await make(fake, "t", segment_ms="6")
@@ -290,7 +292,7 @@ def test_internal_topics_are_left_alone() -> None:
     run(main())
 
 
-def test_only_throttles_of_internal_topics_are_the_clients_business() -> None:
+def test_clients_may_change_only_the_throttles_of_internal_topics() -> None:
     async def main() -> None:
         async with broker() as fake:
             made = partition_set("__consumer_offsets", [led(0)], config={"cleanup.policy": "compact"})
@@ -320,7 +322,7 @@ def test_only_throttles_of_internal_topics_are_the_clients_business() -> None:
     run(main())
 
 
-def test_the_operators_refusal_is_the_answer() -> None:
+def test_a_rejection_by_the_operator_is_returned_to_the_client() -> None:
     async def main() -> None:
         async with broker() as fake:
             await make(fake, "t")
@@ -439,7 +441,7 @@ def test_synonyms_in_order_of_precedence() -> None:
         ),
     ],
 )
-def test_what_brokers_refuse(name: str, steps: list[Step], text: str) -> None:
+def test_invalid_broker_configs_are_rejected(name: str, steps: list[Step], text: str) -> None:
     async def main() -> None:
         async with broker() as fake:
             (row,) = await change(fake, resource(BROKERS, name, *steps))
@@ -505,7 +507,7 @@ def test_groups() -> None:
         ("", "consumer.session.timeout.ms", "50000", ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_what_groups_refuse(name: str, key: str, value: str, error: ErrorCode) -> None:
+def test_invalid_group_configs_are_rejected(name: str, key: str, value: str, error: ErrorCode) -> None:
     async def main() -> None:
         async with broker() as fake:
             assert await codes(fake, resource(GROUPS, name, (key, SET, value))) == [error]
@@ -513,7 +515,7 @@ def test_what_groups_refuse(name: str, key: str, value: str, error: ErrorCode) -
     run(main())
 
 
-def test_other_resources_are_refused() -> None:
+def test_other_resources_are_rejected() -> None:
     async def main() -> None:
         async with broker() as fake:
             rows = await change(
@@ -525,7 +527,7 @@ def test_other_resources_are_refused() -> None:
     run(main())
 
 
-def test_a_store_that_is_away_is_said() -> None:
+def test_a_store_outage_returns_request_timed_out() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))

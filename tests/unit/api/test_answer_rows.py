@@ -23,7 +23,7 @@ def configs_of(*resources: tuple[int, str]) -> dict[str, Any]:
     return {"resources": wishes, "include_synonyms": True, "include_documentation": True}
 
 
-def test_the_same_thing_is_answered_once() -> None:
+def test_duplicate_resources_get_one_row() -> None:
     async def scenario() -> None:
         async with broker() as fake:
             fake.partitions[("t", 0)] = FakePartition()
@@ -39,7 +39,7 @@ def test_the_same_thing_is_answered_once() -> None:
     run(scenario())
 
 
-def test_an_answer_that_is_full_refuses_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resources_beyond_the_response_limit_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(answer_rows, "MAX_ANSWER_BYTES", 10_000)
 
     async def scenario() -> None:
@@ -68,7 +68,7 @@ def test_resources_that_are_no_topics_are_few() -> None:
     run(scenario())
 
 
-def test_no_answer_is_larger_than_clients_take(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_oversized_response_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schema, "MAX_MESSAGE_BYTES", 10_000)
     rows = [{"group_id": f"group-{number}"} for number in range(1_000_000)]
     with pytest.raises(ResponseTooLarge):

@@ -29,7 +29,7 @@ def test_shows_what_the_registry_accepts(version: int) -> None:
     run(main())
 
 
-def test_a_strange_software_name_is_refused() -> None:
+def test_a_strange_software_name_is_rejected() -> None:
     async def main() -> None:
         async with broker() as fake:
             connection = FakeConnection()
@@ -41,7 +41,7 @@ def test_a_strange_software_name_is_refused() -> None:
     run(main())
 
 
-def test_an_unknown_version_is_answered_in_version_0() -> None:
+def test_an_unknown_version_gets_a_version_0_response() -> None:
     async def main() -> None:
         async with broker() as fake:
             header = RequestHeader(ApiKey.API_VERSIONS, 99, 5, "tester", 0)

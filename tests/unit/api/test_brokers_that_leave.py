@@ -32,7 +32,7 @@ async def leave(fake: Any, broker_id: int) -> None:
         (4, "broker 4, which was removed: the Cluster has 4 brokers."),
     ],
 )
-def test_every_kind_of_assignment_is_refused(broker_id: int, why: str) -> None:
+def test_every_kind_of_assignment_is_rejected(broker_id: int, why: str) -> None:
     async def main() -> None:
         async with broker(brokers=4, cluster=SPEC) as fake:
             await fake.store.create(LEASE, lease(4, held=False))

@@ -92,7 +92,7 @@ def test_quotas_are_set_shown_changed_and_removed() -> None:
         (entry(ALICE, **{PRODUCE: 9.0, FETCH: -1.0}), "greater than 0"),
     ],
 )
-def test_what_is_refused_harms_no_other_entity(wrong: dict[str, Any], why: str) -> None:
+def test_an_invalid_entity_does_not_affect_the_others(wrong: dict[str, Any], why: str) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             (code, message), fine = await alter(fake, wrong, entry({"user": "bob"}, **{PRODUCE: 2.0}))
@@ -122,7 +122,7 @@ def test_nothing_is_written_to_validate_nor_twice_nor_beyond_the_room(
 
 
 @pytest.mark.parametrize("strict", [True, False])
-def test_who_makes_too_many_partitions_is_refused_or_an_older_client_pauses(strict: bool) -> None:
+def test_the_partition_quota_rejects_new_clients_and_throttles_old_ones(strict: bool) -> None:
     """The bucket holds eleven partitions; the topic takes twelve."""
     soon = timedelta(seconds=10)
     code = ErrorCode.THROTTLING_QUOTA_EXCEEDED if strict else ErrorCode.NONE
@@ -198,7 +198,7 @@ def test_time_counts_for_whose_requests_take_it_and_not_while_they_are_held() ->
     run(scenario())
 
 
-def test_what_a_user_resource_declares_is_changed_there() -> None:
+def test_quotas_of_a_user_resource_cannot_be_changed_by_clients() -> None:
     async def scenario() -> None:
         async with broker() as fake:
             quota = Quota(Entity("alice"), {Limit.PRODUCE: 9.0})
@@ -227,7 +227,7 @@ def test_what_a_user_resource_declares_is_changed_there() -> None:
         ([("user", ANY, None), ("ip", ANY, None)], ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_filters_without_a_meaning_are_refused(components: Any, code: ErrorCode) -> None:
+def test_filters_without_a_meaning_are_rejected(components: Any, code: ErrorCode) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             assert await describe(fake, *components) == code

@@ -48,7 +48,7 @@ def test_a_topic_grows_and_its_new_partitions_are_led(version: int) -> None:
         (wish("moving", 3), ErrorCode.REASSIGNMENT_IN_PROGRESS, "in progress"),
     ],
 )
-def test_refusals(request_: dict[str, Any], error: ErrorCode, text: str) -> None:
+def test_invalid_requests_are_rejected(request_: dict[str, Any], error: ErrorCode, text: str) -> None:
     async def main() -> None:
         async with broker() as fake:
             await make(fake, "t")
@@ -106,7 +106,7 @@ def test_manual_assignments_go_into_the_topic() -> None:
     run(main())
 
 
-def test_a_topic_without_its_object_gets_one_that_asks_for_more() -> None:
+def test_growing_a_topic_without_a_topic_object_creates_one() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)], config={"segment.ms": "5"}))
@@ -117,7 +117,7 @@ def test_a_topic_without_its_object_gets_one_that_asks_for_more() -> None:
     run(main())
 
 
-def test_who_repeats_a_request_waits_for_the_same_growth() -> None:
+def test_a_repeated_request_waits_for_the_same_partitions() -> None:
     async def main() -> None:
         async with broker(controller=False) as fake:
             await add_topic(fake, partition_set("t", [led(0)]))
@@ -144,7 +144,7 @@ def test_old_partitions_without_a_leader_do_not_matter() -> None:
     run(main())
 
 
-def test_the_policy_and_the_operator_may_refuse() -> None:
+def test_the_policy_and_the_operator_may_reject() -> None:
     async def main() -> None:
         async with broker(cluster={"kafkaAdmin": "CreatedByKafka"}) as fake:
             await add_topic(fake, partition_set("gits", [led(0)]))

@@ -137,7 +137,7 @@ def test_defaults_come_from_the_broker() -> None:
     ],
 )
 @pytest.mark.parametrize("validate_only", [False, True])
-def test_refused(wish: dict[str, Any], error: ErrorCode, validate_only: bool) -> None:
+def test_rejected(wish: dict[str, Any], error: ErrorCode, validate_only: bool) -> None:
     async def main() -> None:
         async with broker(controller=False) as fake:
             await add_topic(fake, partition_set("old.one", [led(0)]))
@@ -149,7 +149,7 @@ def test_refused(wish: dict[str, Any], error: ErrorCode, validate_only: bool) ->
     run(main())
 
 
-def test_the_broker_that_answers_counts_although_its_lease_is_still_shown_at_its_start() -> None:
+def test_the_responding_broker_counts_while_its_lease_shows_it_starting() -> None:
     async def main() -> None:
         async with broker(brokers=0, controller=False) as fake:
             for broker_id in (0, 1):
@@ -187,7 +187,7 @@ def test_manual_assignments_go_into_the_topic() -> None:
     run(main())
 
 
-def test_duplicates_are_refused_once_and_others_are_created() -> None:
+def test_duplicates_are_rejected_once_and_others_are_created() -> None:
     async def main() -> None:
         async with broker() as fake:
             rows = await create(fake, topic("a"), topic("b"), topic("a"))
@@ -240,7 +240,7 @@ def test_tiering_is_allowed_where_there_is_a_bucket() -> None:
         ("SomethingNew", ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_a_refusal_by_the_operator_reaches_the_client_and_leaves_nothing(
+def test_a_rejection_by_the_operator_reaches_the_client_and_leaves_no_object(
     reason: str, error: ErrorCode
 ) -> None:
     async def main() -> None:

@@ -69,7 +69,7 @@ def test_deletion_is_written_as_intent() -> None:
     run(main())
 
 
-def test_a_topic_that_was_refused_can_be_deleted() -> None:
+def test_a_topic_that_was_rejected_can_be_deleted() -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.controller.refuse = ("InvalidConfig", "spec.config: Unknown topic config name: retention.sm")
@@ -98,7 +98,7 @@ def test_a_deleted_topic_can_be_created_again_at_once() -> None:
     run(main())
 
 
-def test_wishes_that_make_no_sense() -> None:
+def test_invalid_deletions_are_rejected() -> None:
     async def main() -> None:
         async with broker() as fake:
             topic_id = await create(fake, "t")
@@ -145,7 +145,7 @@ def test_a_topic_without_an_object_gets_one_to_be_deleted_by() -> None:
 
 
 @pytest.mark.parametrize(("policy", "by_kafka"), [("None", True), ("None", False), ("CreatedByKafka", False)])
-def test_topics_that_are_not_the_clients_business(policy: str, by_kafka: bool) -> None:
+def test_the_policy_protects_topics_from_deletion_by_clients(policy: str, by_kafka: bool) -> None:
     async def main() -> None:
         async with broker(cluster={"kafkaAdmin": policy}) as fake:
             labels = {"strandline.io/created-by": "kafka-admin"} if by_kafka else None
@@ -181,7 +181,7 @@ def test_internal_topics_stay() -> None:
     run(main())
 
 
-def test_an_operator_that_is_away_means_a_time_out_with_the_intent_on_record() -> None:
+def test_an_operator_outage_times_out_but_records_the_deletion() -> None:
     async def main() -> None:
         async with broker(controller=False) as fake:
             await add_topic(fake, partition_set("t", [led(0)]))

@@ -105,7 +105,7 @@ def test_many_topics_in_one_request() -> None:
     run(main())
 
 
-def test_only_what_was_asked_for() -> None:
+def test_only_the_requested_configs_are_returned() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))
@@ -169,7 +169,7 @@ def test_groups_and_client_metrics() -> None:
         (99, "x", ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_what_cannot_be_described(kind: int, name: str, error: ErrorCode) -> None:
+def test_invalid_resources_return_an_error(kind: int, name: str, error: ErrorCode) -> None:
     async def main() -> None:
         async with broker() as fake:
             result = await describe(fake, kind, name)
@@ -205,7 +205,7 @@ def test_describe_cluster(version: int) -> None:
     run(main())
 
 
-def test_fenced_brokers_are_shown_when_asked_for() -> None:
+def test_fenced_brokers_are_included_on_request() -> None:
     async def main() -> None:
         async with broker() as fake:
             await fake.store.create(LEASE, lease(1, state=BrokerPhase.STARTING, rack="r"))
@@ -221,7 +221,7 @@ def test_fenced_brokers_are_shown_when_asked_for() -> None:
     ("endpoint", "error"),
     [(2, ErrorCode.MISMATCHED_ENDPOINT_TYPE), (9, ErrorCode.UNSUPPORTED_ENDPOINT_TYPE)],
 )
-def test_only_brokers_can_be_asked_about(endpoint: int, error: ErrorCode) -> None:
+def test_only_the_broker_endpoint_type_is_supported(endpoint: int, error: ErrorCode) -> None:
     async def main() -> None:
         async with broker() as fake:
             answer = await cluster(fake, endpoint_type=endpoint)

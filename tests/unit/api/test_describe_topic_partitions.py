@@ -122,7 +122,7 @@ def test_a_full_page_ends_before_the_next_topic() -> None:
     run(main())
 
 
-def test_what_is_not_there_and_what_makes_no_sense() -> None:
+def test_unknown_topics_and_invalid_requests() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))
@@ -139,7 +139,7 @@ def test_what_is_not_there_and_what_makes_no_sense() -> None:
     run(main())
 
 
-def test_the_numbers_of_a_slice_go_on() -> None:
+def test_partition_numbers_continue_across_slices() -> None:
     async def main() -> None:
         async with broker() as fake:
             first = partition_set("t", [led(0)] * 100)

@@ -37,7 +37,7 @@ def frame(size: int) -> memoryview:
     return memoryview(cold.encode_request(ApiKey.DELETE_RECORDS, 2, 1, "c", body))[4:]
 
 
-def test_requests_wait_for_others_beyond_the_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_admin_requests_over_the_memory_limit_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatch, "MAX_WAITING_BYTES", 20_000)
     release = asyncio.Event()
 

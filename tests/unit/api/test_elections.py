@@ -75,7 +75,7 @@ def test_nothing_to_elect(version: int) -> None:
     run(main())
 
 
-def test_what_is_not_there() -> None:
+def test_unknown_partitions_are_reported() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))
@@ -204,7 +204,7 @@ def test_a_target_that_is_reached_already(version: int) -> None:
         (None, True, ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "No partition reassignment is in progress."),
     ],
 )
-def test_targets_that_are_refused(
+def test_targets_that_are_rejected(
     target: tuple[int, ...] | None, *, may_change_factor: bool, error: ErrorCode, text: str
 ) -> None:
     async def main() -> None:
@@ -223,7 +223,7 @@ def test_targets_that_are_refused(
     run(main())
 
 
-def test_one_answer_for_each_partition() -> None:
+def test_each_partition_gets_one_result() -> None:
     async def main() -> None:
         async with broker(brokers=2) as fake:
             await add_topic(fake, partition_set("t", [led(0), led(0)]))
@@ -283,7 +283,7 @@ def test_a_move_waits_for_its_turn_and_is_listed_meanwhile() -> None:
     run(main())
 
 
-def test_more_replicas_than_brokers_may_hold_are_refused() -> None:
+def test_more_replicas_than_brokers_may_hold_are_rejected() -> None:
     async def main() -> None:
         async with broker(
             brokers=2, cluster={"replicas": 2, "config": {"broker.max.partitions": "2"}}
@@ -360,7 +360,7 @@ def test_the_policy_guards_reassignments() -> None:
     run(main())
 
 
-def test_a_store_that_is_away() -> None:
+def test_a_store_outage_returns_request_timed_out() -> None:
     async def main() -> None:
         async with broker(brokers=2) as fake:
             await add_topic(fake, partition_set("t", [led(0, 1, leader=1)]))

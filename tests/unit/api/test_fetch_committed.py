@@ -37,7 +37,7 @@ def aborted(row: Any) -> list[tuple[int, int]]:
     return [(one.producer_id, one.first_offset) for one in row.aborted_transactions]
 
 
-def test_who_reads_what_is_committed_waits_for_the_marker_and_for_nothing_else() -> None:
+def test_a_read_committed_fetch_wakes_only_on_the_marker() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         partition = broker.partitions[1]
         write(partition, 7)
@@ -74,7 +74,7 @@ def test_an_open_transaction_does_not_hold_up_other_partitions() -> None:
     scenario(test)
 
 
-def test_aborted_transactions_are_told_also_from_their_middle() -> None:
+def test_aborted_transactions_are_listed_when_a_fetch_starts_inside_them() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         partition = broker.partitions[1]
         write(partition, 7)  # 5
@@ -93,7 +93,7 @@ def test_aborted_transactions_are_told_also_from_their_middle() -> None:
     scenario(test)
 
 
-def test_only_what_overlaps_the_records_is_told() -> None:
+def test_only_overlapping_aborted_transactions_are_listed() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         partition = broker.partitions[1]
         for number in range(20):

@@ -67,7 +67,7 @@ def test_forgotten_partitions_are_no_longer_served_and_an_empty_session_ends() -
         (0, 1, WITH_IDS, ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR),
     ],
 )
-def test_what_does_not_continue_a_session_is_refused(
+def test_an_invalid_session_id_or_epoch_is_rejected(
     session_offset: int, epoch: int, version: int, code: ErrorCode
 ) -> None:
     sessions = cache()
@@ -78,7 +78,7 @@ def test_what_does_not_continue_a_session_is_refused(
     assert caught.value.code is code
 
 
-def test_the_final_epoch_closes_the_session_and_is_answered_in_full() -> None:
+def test_the_final_epoch_closes_the_session_with_a_full_response() -> None:
     sessions = cache()
     session, _ = sessions.open(request(topics=[("a", [entry(0)])]), VERSION, now=0.0)
     assert session is not None
@@ -88,7 +88,7 @@ def test_the_final_epoch_closes_the_session_and_is_answered_in_full() -> None:
     assert len(sessions) == 0
 
 
-def test_a_busy_cache_answers_without_a_session_and_evicts_only_what_rested() -> None:
+def test_a_full_cache_evicts_only_idle_sessions() -> None:
     sessions = cache(slots=1, eviction_seconds=120.0)
     first, _ = sessions.open(request(topics=[("a", [entry(0)])]), VERSION, now=0.0)
     assert first is not None
@@ -102,7 +102,7 @@ def test_a_busy_cache_answers_without_a_session_and_evicts_only_what_rested() ->
         sessions.open(request(first.id, 1), VERSION, now=122.0)
 
 
-def test_partitions_that_got_data_move_behind_the_others() -> None:
+def test_partitions_that_returned_data_move_to_the_end() -> None:
     sessions = cache()
     session, targets = sessions.open(
         request(topics=[("a", [entry(0), entry(1), entry(2)])]), VERSION, now=0.0
@@ -122,7 +122,7 @@ def test_the_epoch_wraps_to_one() -> None:
     assert session.epoch == 1
 
 
-def test_a_session_is_its_principals_alone() -> None:
+def test_a_session_belongs_to_one_principal() -> None:
     sessions = cache()
     session, _ = sessions.open(request(topics=[("a", [entry(0)])]), VERSION, 0.0, "User:alice")
     assert session is not None
@@ -133,7 +133,7 @@ def test_a_session_is_its_principals_alone() -> None:
     assert sessions.open(request(session.id, 1), VERSION, 0.0, "User:alice")[0] is session
 
 
-def test_a_session_asks_for_room_when_it_grows() -> None:
+def test_a_growing_session_is_subject_to_the_cache_limit() -> None:
     sessions = cache(max_targets=10)
     session, _ = sessions.open(request(topics=[("a", [entry(n) for n in range(6)])]), VERSION, 0.0)
     assert session is not None

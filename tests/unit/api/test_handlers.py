@@ -13,7 +13,7 @@ def test_every_cold_api_has_a_handler() -> None:
         dispatch.cold_handler(ApiKey.PRODUCE)
 
 
-def test_what_has_a_handler_is_advertised_and_nothing_else() -> None:
+def test_exactly_the_implemented_apis_are_advertised() -> None:
     registry = dispatch.build_registry()
     assert {entry.key for entry in registry.ranges} == set(dispatch.IMPLEMENTED)
     assert len(set(dispatch.IMPLEMENTED)) == len(dispatch.IMPLEMENTED)

@@ -60,7 +60,7 @@ OPEN = {
     ("policy", "refused"),
     [("All", ()), ("CreatedByKafka", ("quota", "connections", "records")), ("None", tuple(OPEN))],
 )
-def test_what_clients_may_administer(policy: str, refused: tuple[str, ...]) -> None:
+def test_kafka_admin_restricts_client_administration(policy: str, refused: tuple[str, ...]) -> None:
     async def scenario() -> None:
         async with broker(cluster={"kafkaAdmin": policy}) as fake:
             assert await everything(fake) == OPEN | dict.fromkeys(refused, ErrorCode.POLICY_VIOLATION)

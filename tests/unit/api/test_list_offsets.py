@@ -87,7 +87,7 @@ def test_tiered_offsets() -> None:
     run(main())
 
 
-def test_what_each_reader_may_learn_of_the_end() -> None:
+def test_the_visible_end_offset_depends_on_the_reader() -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.partitions["t", 0] = partition()
@@ -104,7 +104,7 @@ def test_what_each_reader_may_learn_of_the_end() -> None:
 
 
 @pytest.mark.parametrize("version", range(1, 12))
-def test_every_version_answers(version: int) -> None:
+def test_every_version_is_served(version: int) -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.partitions["t", 0] = partition()

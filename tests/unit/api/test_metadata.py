@@ -90,7 +90,7 @@ def test_each_listener_sees_its_own_addresses() -> None:
     run(main())
 
 
-def test_answers_follow_the_cluster_state() -> None:
+def test_responses_follow_the_cluster_state() -> None:
     async def main() -> None:
         async with broker() as fake:
             handler = MetadataHandler(fake)
@@ -129,7 +129,7 @@ def test_only_topics_that_changed_are_encoded_again(monkeypatch: pytest.MonkeyPa
     run(main())
 
 
-def test_only_brokers_that_serve_are_named_and_always_the_one_that_answers() -> None:
+def test_only_serving_brokers_and_the_responding_broker_are_listed() -> None:
     async def main() -> None:
         async with broker(brokers=0) as fake:
             await fake.store.create(LEASE, lease(0, state=BrokerPhase.STARTING))
@@ -204,7 +204,7 @@ def test_topics_by_id() -> None:
     run(main())
 
 
-def test_authorized_operations_when_asked() -> None:
+def test_authorized_operations_are_included_on_request() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))
@@ -309,7 +309,7 @@ def test_why_a_topic_cannot_be_auto_created() -> None:
     run(main())
 
 
-def test_a_refused_topic_ends_the_attempt_until_it_is_in_order() -> None:
+def test_a_rejected_topic_ends_the_attempt_until_it_is_in_order() -> None:
     async def main() -> None:
         async with broker() as fake:
             handler = MetadataHandler(fake)

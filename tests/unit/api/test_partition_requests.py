@@ -66,7 +66,7 @@ def test_delete_records(version: int) -> None:
     run(main())
 
 
-def test_delete_records_is_refused() -> None:
+def test_delete_records_is_rejected() -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.partitions["t", 0] = FakePartition(high_watermark=50)
@@ -137,7 +137,7 @@ def test_a_known_producer_gets_a_new_id_too() -> None:
     run(main())
 
 
-def test_an_empty_transactional_id_is_refused() -> None:
+def test_an_empty_transactional_id_is_rejected() -> None:
     async def main() -> None:
         async with broker() as fake:
             assert await init(fake, transactional_id="") == (ErrorCode.INVALID_REQUEST, -1, -1)

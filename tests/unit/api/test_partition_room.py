@@ -23,7 +23,7 @@ async def create(fake: FakeBroker, *partitions: int) -> list[Any]:
     return list((await fake.call(ApiKey.CREATE_TOPICS, 7, body)).topics)
 
 
-def test_a_million_partitions_are_refused_at_once() -> None:
+def test_a_million_partitions_are_rejected_at_once() -> None:
     async def main() -> None:
         async with broker() as fake:
             rows = await create(fake, *[10_000] * 100)
@@ -78,7 +78,7 @@ def test_topics_that_wait_for_their_partitions_count() -> None:
     run(main())
 
 
-def test_topics_under_way_count_when_clients_ask_for_others() -> None:
+def test_pending_creations_count_towards_the_auto_creation_limit() -> None:
     async def main() -> None:
         config = {"cluster.max.partitions": "3", "auto.create.topics.enable": "true"}
         async with broker(cluster={"config": config}, controller=False) as fake:
@@ -109,7 +109,7 @@ def test_topics_under_way_count_when_clients_ask_for_others() -> None:
         (False, {"auto.create.topics.enable": "false"}, False),
     ],
 )
-def test_new_clusters_on_kubernetes_do_not_create_what_clients_ask_for(
+def test_auto_creation_is_off_in_new_clusters_on_kubernetes(
     new_cluster: bool, config: dict[str, str], creates: bool
 ) -> None:
     async def main() -> None:

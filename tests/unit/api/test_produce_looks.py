@@ -14,7 +14,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import BATCH_RECORDS_MIN, LogConfig
 
 
-def test_a_large_batch_is_staged_after_a_thread_looked_inside() -> None:
+def test_a_large_batch_is_staged_after_validation_on_a_thread() -> None:
     async def scenario() -> None:
         bench = Bench()
         pending = bench.send(many_records(50_000), make_batch(3))
@@ -33,7 +33,7 @@ def test_a_large_batch_is_staged_after_a_thread_looked_inside() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_batch_without_keys_is_refused_after_the_look() -> None:
+def test_a_batch_without_keys_is_rejected_after_deep_validation() -> None:
     async def scenario() -> None:
         bench = Bench()
         keyless = many_records(50_000, record=b"\x0c\0\0\0\1\1\0")
@@ -50,7 +50,7 @@ def test_a_batch_without_keys_is_refused_after_the_look() -> None:
     virtual_run.run(scenario())
 
 
-def test_too_many_records_are_refused_at_once() -> None:
+def test_too_many_records_are_rejected_at_once() -> None:
     async def scenario() -> None:
         bench = Bench(LogConfig())
         pending = bench.send(many_records(BATCH_RECORDS_MIN + 1))
@@ -61,7 +61,7 @@ def test_too_many_records_are_refused_at_once() -> None:
     virtual_run.run(scenario())
 
 
-def test_batches_that_wait_for_a_look_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_queue_of_batches_awaiting_validation_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         bench = Bench()
         batch = many_records(20_000)
@@ -77,7 +77,7 @@ def test_batches_that_wait_for_a_look_are_bounded(monkeypatch: pytest.MonkeyPatc
     virtual_run.run(scenario())
 
 
-def test_who_waited_beyond_his_time_writes_nothing() -> None:
+def test_a_request_that_times_out_in_validation_appends_nothing() -> None:
     async def scenario() -> None:
         bench = Bench()
         pending = bench.send(many_records(20_000))

@@ -60,7 +60,7 @@ async def outcome(bench: Bench, pending: Any) -> list[tuple[int, int]]:
     return [(row.error_code, row.base_offset) for row in await bench.answer(pending)]
 
 
-def test_the_coordinator_is_asked_once_for_all_partitions_of_a_new_transaction() -> None:
+def test_one_coordinator_request_covers_all_partitions_of_a_transaction() -> None:
     async def scenario() -> None:
         gate = Gate()
         gate.word.clear()
@@ -84,7 +84,7 @@ def test_the_coordinator_is_asked_once_for_all_partitions_of_a_new_transaction()
     virtual_run.run(scenario())
 
 
-def test_the_next_transaction_is_asked_for_again() -> None:
+def test_each_new_transaction_is_verified_again() -> None:
     async def scenario() -> None:
         gate = Gate()
         bench = Bench(gate=gate)
@@ -109,7 +109,9 @@ def test_the_next_transaction_is_asked_for_again() -> None:
         (ErrorCode.INVALID_PRODUCER_ID_MAPPING, 12, ErrorCode.INVALID_PRODUCER_ID_MAPPING),
     ],
 )
-def test_what_clients_hear_of_the_coordinator(code: ErrorCode, version: int, told: ErrorCode) -> None:
+def test_coordinator_errors_are_translated_for_the_client(
+    code: ErrorCode, version: int, told: ErrorCode
+) -> None:
     async def scenario() -> None:
         gate = Gate(code)
         bench = Bench(gate=gate)
@@ -145,7 +147,7 @@ def test_a_marker_between_the_question_and_the_append_is_noticed() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_client_that_goes_on_at_once_waits_for_the_markers_of_its_last_transaction() -> None:
+def test_the_next_transaction_waits_for_the_markers_of_the_previous_one() -> None:
     async def scenario() -> None:
         gate = Gate(ErrorCode.CONCURRENT_TRANSACTIONS)
         bench = Bench(gate=gate)
@@ -159,7 +161,7 @@ def test_a_client_that_goes_on_at_once_waits_for_the_markers_of_its_last_transac
     virtual_run.run(scenario())
 
 
-def test_a_batch_behind_one_that_was_refused_is_not_the_first() -> None:
+def test_a_batch_after_a_rejected_one_must_be_retried_in_order() -> None:
     async def scenario() -> None:
         gate = Gate(ErrorCode.NOT_COORDINATOR)
         bench = Bench(gate=gate)
@@ -189,7 +191,7 @@ def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_coordinator_that_does_not_answer_costs_no_more_than_the_request() -> None:
+def test_an_unresponsive_coordinator_fails_only_the_request() -> None:
     async def scenario() -> None:
         gate = Gate()
         gate.word.clear()
@@ -201,7 +203,7 @@ def test_a_coordinator_that_does_not_answer_costs_no_more_than_the_request() -> 
     virtual_run.run(scenario())
 
 
-def test_requests_that_make_no_sense() -> None:
+def test_invalid_transactional_batches_are_rejected() -> None:
     async def scenario() -> None:
         bench = Bench(gate=Gate())
         two = bench.send(batch(), batch(producer_id=8), transactional_id="app")
@@ -234,7 +236,7 @@ def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
     virtual_run.run(scenario())
 
 
-def test_markers_pass_where_a_filling_disk_refuses_producers() -> None:
+def test_markers_pass_where_a_filling_disk_rejects_producers() -> None:
     async def scenario() -> None:
         bench = Bench(gate=Gate())
         await bench.answer(bench.send(batch(), transactional_id="app"))

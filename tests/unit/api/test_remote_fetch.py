@@ -48,7 +48,7 @@ def test_a_fetch_waits_for_the_bucket_and_gets_its_bytes() -> None:
     scenario(test)
 
 
-def test_what_comes_too_late_is_there_for_the_next_fetch() -> None:
+def test_a_late_remote_read_is_kept_for_the_next_fetch() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1})
         await settle()
@@ -64,7 +64,7 @@ def test_what_comes_too_late_is_there_for_the_next_fetch() -> None:
     scenario(test)
 
 
-def test_what_is_here_does_not_wait_for_the_bucket() -> None:
+def test_local_partitions_do_not_wait_for_the_bucket() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1, 1: 0})
         assert consumer.rows is not None
@@ -79,7 +79,7 @@ def test_what_is_here_does_not_wait_for_the_bucket() -> None:
     scenario(test)
 
 
-def test_what_is_local_is_read_locally() -> None:
+def test_local_offsets_are_not_read_from_the_bucket() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: LOCAL_START})
         assert consumer.rows is not None
@@ -107,7 +107,7 @@ def test_several_consumers_share_a_read() -> None:
     scenario(test)
 
 
-def test_a_leader_that_has_not_loaded_the_manifest_answers_empty() -> None:
+def test_a_leader_without_its_manifest_returns_no_records() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         assert broker.tiered.tier is not None
         broker.tiered.tier.clear_leader_state()
@@ -120,7 +120,7 @@ def test_a_leader_that_has_not_loaded_the_manifest_answers_empty() -> None:
 
 
 @pytest.mark.parametrize("error", [RemoteUnavailable("away"), RuntimeError("a bug")], ids=repr)
-def test_while_the_bucket_is_away_rows_stay_empty_and_later_say_why(error: Exception) -> None:
+def test_a_bucket_outage_returns_empty_rows_and_later_a_storage_error(error: Exception) -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         codes = []
         for _ in range(3):
@@ -153,7 +153,7 @@ def test_while_the_bucket_is_away_rows_stay_empty_and_later_say_why(error: Excep
         (NotRemote("a hole"), 0, ErrorCode.KAFKA_STORAGE_ERROR),
     ],
 )
-def test_errors_are_told_at_once(error: RemoteError, log_start: int, code: ErrorCode) -> None:
+def test_errors_are_returned_immediately(error: RemoteError, log_start: int, code: ErrorCode) -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1})
         await settle()
@@ -167,7 +167,7 @@ def test_errors_are_told_at_once(error: RemoteError, log_start: int, code: Error
     scenario(test)
 
 
-def test_a_client_begins_again_behind_what_is_lost() -> None:
+def test_lost_records_return_out_of_range_with_the_next_available_offset() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1})
         await settle()
@@ -182,7 +182,7 @@ def test_a_client_begins_again_behind_what_is_lost() -> None:
     scenario(test)
 
 
-def test_what_does_not_fit_any_more_comes_with_the_next_answer() -> None:
+def test_records_over_the_size_limit_come_with_the_next_response() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1}, max_bytes=100)
         await settle()
@@ -217,7 +217,7 @@ def test_reads_are_few_at_once_and_none_begins_for_a_client_that_is_gone() -> No
     scenario(test)
 
 
-def test_what_nobody_comes_for_is_dropped() -> None:
+def test_unclaimed_remote_reads_are_dropped() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         for offset in (0, 1):
             consumer.fetch({0: offset})
@@ -246,7 +246,7 @@ def test_a_follower_sends_consumers_to_the_leader() -> None:
     scenario(test)
 
 
-def test_who_reads_committed_records_hears_of_the_aborted_ones_from_the_bucket() -> None:
+def test_a_remote_read_committed_fetch_lists_aborted_transactions() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         batch = build_batch([Record(value=b"0", timestamp=NOW_MS)], producer_id=7, transactional=True)
         # The marker of the first lies in the next object, the second begins behind what is read.

@@ -31,7 +31,7 @@ def copied(rows: dict[int, FetchedPartition] | None) -> list[int]:
     return [index for index, row in rows.items() if len(row.records)]
 
 
-def test_what_is_written_is_sent_at_once_and_nothing_else_is_looked_at() -> None:
+def test_an_append_is_sent_at_once_without_scanning_other_partitions() -> None:
     leader = Leader(50)
     follower = settled(leader)
     leader.write(7)
@@ -46,7 +46,7 @@ def test_what_is_written_is_sent_at_once_and_nothing_else_is_looked_at() -> None
     assert {index: row.high_watermark for index, row in rows.items()} == {7: 1}
 
 
-def test_everything_is_looked_at_now_and_then() -> None:
+def test_all_partitions_are_scanned_periodically() -> None:
     leader = Leader(3)
     follower = settled(leader)
     leader.write(0)
@@ -58,7 +58,7 @@ def test_everything_is_looked_at_now_and_then() -> None:
     assert leadership.followers[1].caught_up_at == leader.clock.monotonic()
 
 
-def test_what_comes_while_no_fetch_waits_is_not_lost() -> None:
+def test_appends_between_fetches_are_not_lost() -> None:
     leader = Leader(3)
     follower = settled(leader)
     leader.write(0)
@@ -69,7 +69,7 @@ def test_what_comes_while_no_fetch_waits_is_not_lost() -> None:
     assert copied(follower.rows) == [1, 2]
 
 
-def test_what_had_no_room_comes_with_the_next_answer() -> None:
+def test_partitions_over_the_size_limit_come_with_the_next_response() -> None:
     leader = Leader(3, max_bytes=len(BATCH))
     follower = settled(leader)
     for index in (0, 1, 2):
@@ -82,7 +82,7 @@ def test_what_had_no_room_comes_with_the_next_answer() -> None:
     assert sorted(seen) == [0, 1, 2]
 
 
-def test_a_change_of_role_is_told_at_once() -> None:
+def test_a_role_change_is_reported_immediately() -> None:
     leader = Leader(3)
     follower = settled(leader)
     leader.replicas.partitions[1].resign(2, 2)
@@ -91,7 +91,7 @@ def test_a_change_of_role_is_told_at_once() -> None:
     assert {index: row.error_code for index, row in rows.items()} == {1: ErrorCode.NOT_LEADER_OR_FOLLOWER}
 
 
-def test_what_is_not_asked_for_any_more_is_not_sent() -> None:
+def test_forgotten_partitions_are_not_sent() -> None:
     leader = Leader(2)
     follower = settled(leader)
     leader.write(0)
@@ -146,7 +146,7 @@ def test_very_many_partitions_outside_the_isr_count_now_and_then() -> None:
     assert JOINING_SCAN_INTERVAL_S + MAX_WAIT_MS / 1000 < JOIN_WITHIN_S
 
 
-def test_a_fetch_does_not_wait_on_when_there_is_more_to_ask_for() -> None:
+def test_a_fetch_returns_early_when_the_follower_has_more_to_request() -> None:
     """The follower has heard of a new leadership here, and cannot ask for it before its last fetch is answered."""
     leader = Leader(2)
     follower = settled(leader)
@@ -157,7 +157,7 @@ def test_a_fetch_does_not_wait_on_when_there_is_more_to_ask_for() -> None:
     assert follower.turn(HIGH_WATERMARK_DELAY_MS / 1000) == {}
 
 
-def test_deleted_records_are_told_soon() -> None:
+def test_a_new_log_start_offset_is_reported_promptly() -> None:
     leader = Leader(1)
     follower = settled(leader)
     leader.write(0)
@@ -182,7 +182,7 @@ def test_a_follower_without_a_session_is_served_as_well() -> None:
     assert copied(follower.turn()) == [2]
 
 
-def test_what_a_limit_holds_back_is_no_reason_to_answer_until_it_may_pass() -> None:
+def test_throttled_records_do_not_complete_a_fetch_early() -> None:
     limit = Limit()
     leader = Leader(2, in_sync=False, limit=limit)
     follower = settled(leader)

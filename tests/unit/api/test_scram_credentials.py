@@ -90,7 +90,9 @@ def test_a_user_is_made_changed_and_removed() -> None:
         (upsertion("\u2168"), ErrorCode.UNACCEPTABLE_CREDENTIAL, "SASLprep"),
     ],
 )
-def test_what_is_refused_harms_no_other_user(change: dict[str, Any], code: ErrorCode, why: str) -> None:
+def test_an_invalid_change_does_not_affect_other_users(
+    change: dict[str, Any], code: ErrorCode, why: str
+) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             answers = await alter(fake, change, upsertion("other"))
@@ -102,7 +104,7 @@ def test_what_is_refused_harms_no_other_user(change: dict[str, Any], code: Error
     run(scenario())
 
 
-def test_a_user_gets_all_that_is_asked_for_or_nothing() -> None:
+def test_the_changes_of_one_user_are_atomic() -> None:
     async def scenario() -> None:
         async with broker() as fake:
             twice = await alter(fake, upsertion("a", "1"), upsertion("a", "2"), upsertion("b"))
@@ -153,7 +155,7 @@ def test_there_is_room_for_many_users_and_no_more(monkeypatch: pytest.MonkeyPatc
     run(scenario())
 
 
-def test_keys_stand_in_the_secret_alone(caplog: pytest.LogCaptureFixture) -> None:
+def test_keys_are_stored_only_in_the_secret(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             await alter(fake, upsertion("alice"))
@@ -185,7 +187,7 @@ class Away:
 @pytest.mark.parametrize(
     ("denied", "code"), [(False, ErrorCode.REQUEST_TIMED_OUT), (True, ErrorCode.POLICY_VIOLATION)]
 )
-def test_a_store_that_does_not_answer_is_named(denied: bool, code: ErrorCode) -> None:
+def test_a_store_failure_is_reported(denied: bool, code: ErrorCode) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             store, fake.store = fake.store, Away(denied=denied)  # type: ignore[assignment]
@@ -197,7 +199,7 @@ def test_a_store_that_does_not_answer_is_named(denied: bool, code: ErrorCode) ->
     run(scenario())
 
 
-def test_kafka_configs_may_ask_for_quotas_first() -> None:
+def test_the_quota_request_of_kafka_configs_succeeds() -> None:
     async def scenario() -> None:
         async with broker() as fake:
             component = {"entity_type": "user", "match_type": 2, "match": None}

@@ -40,7 +40,7 @@ def answered(ticket: PendingGroupRequest, key: ApiKey = ApiKey.HEARTBEAT, versio
     return body
 
 
-def test_the_first_answer_counts() -> None:
+def test_only_the_first_response_is_sent() -> None:
     ticket = PendingGroupRequest(request(FakeConnection()), refusal)
     assert ticket.mute
     ticket.reject(ErrorCode.REBALANCE_IN_PROGRESS)
@@ -49,7 +49,7 @@ def test_the_first_answer_counts() -> None:
     assert answered(ticket).error_code is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_finish_completes_answers_and_refusals() -> None:
+def test_finish_fills_in_the_throttle_time() -> None:
     ticket = PendingGroupRequest(
         request(FakeConnection()), refusal, lambda body: {**body, "throttle_time": 5}
     )
@@ -57,7 +57,7 @@ def test_finish_completes_answers_and_refusals() -> None:
     assert answered(ticket).throttle_time.total_seconds() == 0.005
 
 
-def test_a_ticket_of_a_lost_connection_holds_nothing_and_answers_nobody() -> None:
+def test_a_ticket_of_a_lost_connection_retains_and_sends_nothing() -> None:
     connection = FakeConnection()
     ticket = PendingGroupRequest(request(connection), refusal)
     alive = weakref.ref(connection)
@@ -70,7 +70,7 @@ def test_a_ticket_of_a_lost_connection_holds_nothing_and_answers_nobody() -> Non
     assert not ticket.done
 
 
-def test_an_answer_that_cannot_be_encoded_ends_the_connection(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unencodable_response_closes_the_connection(caplog: pytest.LogCaptureFixture) -> None:
     connection = FakeConnection()
     ticket = PendingGroupRequest(request(connection), refusal)
     with caplog.at_level(logging.CRITICAL, "strandline_broker"):
@@ -83,7 +83,7 @@ def results(bodies: list[Mapping[str, Any]]) -> Mapping[str, Any]:
     return {"results": bodies}
 
 
-def test_a_gathering_answers_when_its_last_part_is_there_in_the_order_asked() -> None:
+def test_a_gathering_responds_in_request_order_after_its_last_part() -> None:
     ticket = PendingGroupRequest(request(FakeConnection(), ApiKey.DELETE_GROUPS, 2), refusal)
     gathering = ResponseCollector(ticket, 2, results)
     first = gathering.ticket(0, lambda code: {"group_id": "a", "error_code": code})
@@ -99,7 +99,7 @@ def test_a_gathering_answers_when_its_last_part_is_there_in_the_order_asked() ->
     ]
 
 
-def test_an_empty_gathering_answers_at_once() -> None:
+def test_an_empty_gathering_responds_immediately() -> None:
     ticket = PendingGroupRequest(request(FakeConnection(), ApiKey.DELETE_GROUPS, 2), refusal)
     ResponseCollector(ticket, 0, results)
     assert answered(ticket, ApiKey.DELETE_GROUPS, 2).results == ()

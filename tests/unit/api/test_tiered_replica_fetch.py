@@ -34,7 +34,7 @@ def give_up_locally(partition: Partition, offset: int) -> None:
     partition.log.advance_start(offset)
 
 
-def test_news_is_told_once_and_soon() -> None:
+def test_a_tier_update_is_sent_promptly_and_once() -> None:
     leader = Leader(1)
     _, tier = tiered(leader)
     follower = settled(leader)
@@ -50,7 +50,7 @@ def test_news_is_told_once_and_soon() -> None:
     assert (rows[0].tier, len(rows[0].records) > 0) == (None, True)
 
 
-def test_the_log_start_of_both_tiers_is_told() -> None:
+def test_the_log_start_offset_covers_both_tiers() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
     tier.authorize(4, KEY)
@@ -62,7 +62,7 @@ def test_the_log_start_of_both_tiers_is_told() -> None:
     assert rows[0].log_start_offset == 1
 
 
-def test_who_lacks_what_is_only_in_the_bucket_begins_behind_it() -> None:
+def test_a_follower_that_lacks_offloaded_records_restarts_at_the_bucket_end() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
     tier.authorize(4, KEY)
@@ -78,7 +78,7 @@ def test_who_lacks_what_is_only_in_the_bucket_begins_behind_it() -> None:
     assert not partition.leadership.followers, "what it has does not count"
 
 
-def test_a_new_replica_begins_behind_the_bucket_although_more_is_here() -> None:
+def test_a_new_replica_starts_at_the_bucket_end_despite_local_records() -> None:
     leader = Leader(1)
     _, tier = tiered(leader)
     tier.authorize(4, KEY)
@@ -95,7 +95,7 @@ def test_a_new_replica_begins_behind_the_bucket_although_more_is_here() -> None:
     )
 
 
-def test_a_leader_that_has_not_looked_gives_what_it_has() -> None:
+def test_a_leader_without_its_manifest_serves_its_local_log() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
     tier.clear_leader_state()

@@ -120,7 +120,7 @@ def test_older_clients_are_fenced_in_their_own_words(version: int, fenced: Error
     run(main())
 
 
-def test_brokers_add_and_ask_for_several_transactions_at_once() -> None:
+def test_brokers_add_and_verify_several_transactions_in_one_request() -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.transactions = Coordinator()

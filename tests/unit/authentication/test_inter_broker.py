@@ -35,7 +35,7 @@ def written(tmp_path: Path) -> Written:
     return made
 
 
-def test_a_changed_token_is_taken_up(written: Written) -> None:
+def test_a_changed_token_is_reloaded(written: Written) -> None:
     file = TokenFile(str(written.path))
     assert file.current == TOKEN
     assert not file.check()
@@ -58,7 +58,7 @@ def test_a_link_that_points_elsewhere_is_a_change(written: Written, tmp_path: Pa
     assert file.current == OTHER_TOKEN
 
 
-def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_once(
+def test_an_invalid_file_changes_nothing_and_is_logged_once(
     written: Written, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -90,7 +90,7 @@ def test_a_broker_does_not_start_without_a_usable_token(written: Written, tmp_pa
         TokenFile(str(tmp_path / "none"))
 
 
-def test_that_it_cannot_replicate_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_inability_to_replicate_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         store = SqliteStore(":memory:")
         view = ClusterView(store, "c", rng=random.Random(1))

@@ -36,7 +36,7 @@ def opened(written: Written) -> UsersFile:
     return UsersFile(str(written.path), random.Random(1))
 
 
-def test_a_changed_file_is_taken_up(written: Written) -> None:
+def test_a_changed_file_is_reloaded(written: Written) -> None:
     written.users(alice="one")
     users = opened(written)
     assert not users.check()
@@ -49,7 +49,7 @@ def test_a_changed_file_is_taken_up(written: Written) -> None:
     assert not users.check()
 
 
-def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_once(
+def test_an_invalid_file_changes_nothing_and_is_logged_once(
     written: Written, caplog: pytest.LogCaptureFixture
 ) -> None:
     written.users(alice="one")
@@ -71,7 +71,7 @@ def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_once(
     assert users.current.find("bob", SHA_256).known
 
 
-def test_that_nobody_may_log_in_has_to_be_said(written: Written, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_without_users_is_reported(written: Written, caplog: pytest.LogCaptureFixture) -> None:
     written.users(alice="one")
     users = opened(written)
     written.write("users: {}")

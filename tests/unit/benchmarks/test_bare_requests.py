@@ -45,7 +45,7 @@ def test_a_fetch_by_hand_is_what_was_meant() -> None:
     assert request.topics == [("t", [(0, -1, 5, -1, -1, 100), (3, -1, 1 << 40, -1, -1, 100)])]
 
 
-def test_answers_say_where_to_go_on() -> None:
+def test_fetch_responses_yield_the_next_offsets() -> None:
     rows = fetch_client.parse(answer((0, 0, batch(5, 3) + batch(8, 2)), (1, 0, b""), (2, 6, b"")))
     assert rows == [
         fetch_client.Row(0, 0, len(batch(5, 3) + batch(8, 2)), 10),
@@ -59,7 +59,7 @@ def test_half_a_batch_at_the_end_is_not_counted() -> None:
     assert row.next_offset == 8
 
 
-def test_an_error_of_the_whole_answer_is_raised() -> None:
+def test_a_top_level_error_is_raised() -> None:
     frame = memoryview(b"".join(bytes(part) for part in encode_fetch_response(FETCH_V, 7, 74, 0, [])))[4:]  # type: ignore[arg-type]
     with pytest.raises(RequestFailedError, match="74"):
         fetch_client.parse(frame)

@@ -133,7 +133,7 @@ STATE = ClusterState(
 )
 
 
-def test_what_a_running_broker_uses() -> None:
+def test_effective_configs_of_a_broker() -> None:
     assert broker_config.for_broker(STATE, 0) == {"max.connections": "7"}
     assert broker_config.for_broker(STATE, 1) == {
         "max.connections": "8",
@@ -143,6 +143,6 @@ def test_what_a_running_broker_uses() -> None:
     assert broker_config.for_broker(None, 0) == {}
 
 
-def test_what_topics_inherit() -> None:
+def test_topic_defaults_come_from_broker_configs() -> None:
     assert broker_config.topic_defaults(STATE) == {"retention.ms": "5"}
     assert broker_config.topic_defaults(None) == {}

@@ -79,7 +79,7 @@ def test_a_former_member_with_another_generation_does_not_lead() -> None:
     assert elect(state, live=live(broker(2, generation=2)), min_isr=2).outcome is ElectionResult.OFFLINE
 
 
-def test_who_lost_its_log_is_not_kept_eligible_beside_a_new_leader() -> None:
+def test_a_replica_that_lost_its_log_leaves_the_elr_on_an_election() -> None:
     state = partition(1, 2, 3, isr=refs(1), elr=refs(2))
     election = elect(state, live=live(broker(1, generation=2), 2), min_isr=2)
     assert election.state.leader == 2
@@ -99,7 +99,7 @@ def test_a_sole_member_that_may_have_lost_bytes_leads_only_where_that_was_accept
     assert election.state.leader == 1
 
 
-def test_after_a_power_cut_of_all_brokers_the_former_leader_goes_on_where_loss_was_accepted() -> None:
+def test_the_former_leader_resumes_after_a_power_cut_if_loss_is_accepted() -> None:
     state = partition(2, 1, 3)
     back = live(*(broker(b, generation=2, incarnation="again") for b in (1, 2, 3)))
     election = react(state, live=back, min_isr=1, flush_replicated=True)
@@ -124,7 +124,7 @@ def test_unclean_elections_happen_only_where_allowed() -> None:
     assert election.state.elr == ()
 
 
-def test_after_an_unclean_election_nobody_else_is_eligible() -> None:
+def test_an_unclean_election_empties_the_elr() -> None:
     state = partition(1, 2, 3, isr=refs(1), elr=refs(3))
     election = elect(state, live=live(2), min_isr=2, unclean_allowed=True)
     assert election.outcome is ElectionResult.UNCLEAN
@@ -154,7 +154,7 @@ def test_a_half_copied_replica_does_not_lead_while_an_older_one_may_come_back() 
     assert replaced.outcome is ElectionResult.UNCLEAN
 
 
-def test_a_draining_leader_hands_over_if_somebody_can_take_over() -> None:
+def test_a_draining_leader_hands_over_if_a_successor_exists() -> None:
     state = partition(1, 2, 3, isr=refs(1, 3))
     alone = live(broker(1, draining=True), 2, broker(3, draining=True))
     assert elect(state, live=alone, min_isr=1).state is state
@@ -190,7 +190,7 @@ def test_a_successor_starts_without_those_about_to_stop_that_it_can_do_without(
     assert react(election.state, live=alive, min_isr=min_isr).state is election.state
 
 
-def test_a_draining_member_leads_rather_than_nobody() -> None:
+def test_a_draining_member_leads_as_a_last_resort() -> None:
     assert elect(partition(1, 2), live=live(broker(2, draining=True)), min_isr=1).state.leader == 2
 
 
@@ -239,7 +239,7 @@ def test_an_election_that_may_lose_tiered_records_leaves_the_partition_recoverin
     assert (lossy.outcome, lossy.state.recovering) == (ElectionResult.POSSIBLE_LOSS, tierable)
 
 
-def test_no_other_election_does() -> None:
+def test_other_elections_do_not_start_a_recovery() -> None:
     state = partition(1, 2, 3, isr=refs(1, 3), elr=refs(2))
     for alive in (live(1, 2, 3), live(2, 3), live(2), live(), live(broker(1, incarnation="again"))):
         assert not react(state, live=alive, min_isr=3, unclean_allowed=True, tierable=True).state.recovering
@@ -283,13 +283,13 @@ def test_a_leader_gets_a_higher_epoch_where_it_can_do_nothing_more_in_its_own(
     assert react(new, live=live(1), min_isr=2).outcome is ElectionResult.UNCHANGED
 
 
-def test_nobody_else_gets_one() -> None:
+def test_only_the_current_leader_can_renew_its_epoch() -> None:
     state = partition(1, 2)
     assert renew_epoch(state, broker_id=2, leader_epoch=3, above=9, recovering=True) is state
     assert renew_epoch(state, broker_id=1, leader_epoch=2, above=9, recovering=True) is state
 
 
-def test_a_restored_partition_that_nobody_was_in_sync_of_is_led_by_whoever_lives() -> None:
+def test_any_live_replica_can_lead_a_restored_partition() -> None:
     restored = offline(1, 2, 3, isr=(), leader_epoch=7, recovering=True)
     assert react(restored, live=live(), min_isr=2).state is restored
     election = react(restored, live=live(2, 3), min_isr=2)

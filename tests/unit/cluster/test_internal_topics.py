@@ -48,7 +48,7 @@ def test_commits_are_on_two_replicas_where_there_are_three(
 
 
 @pytest.mark.parametrize("text", ["", "none", "0", "-3", "10001", "1.5", "٣"])
-def test_numbers_that_make_no_sense_are_refused_by_name(text: str) -> None:
+def test_invalid_numbers_are_rejected_with_the_setting_name(text: str) -> None:
     with pytest.raises(InvalidTopicConfig, match=r"offsets\.topic\.num\.partitions"):
         cluster_settings.validate({"offsets.topic.num.partitions": text}, tiering=False)
 

@@ -34,12 +34,12 @@ def test_dead_members_leave_and_stay_eligible_only_below_the_minimum() -> None:
     assert below.leader_epoch == 3
 
 
-def test_without_the_rule_nobody_stays_eligible() -> None:
+def test_without_the_elr_rule_no_replica_stays_eligible() -> None:
     rules = replace(RULES, keeps_former_members=lambda size, minimum: False)
     assert fence(partition(1, 2, 3), live=live(1), min_isr=2, rules=rules).elr == ()
 
 
-def test_while_nobody_lives_nobody_leaves() -> None:
+def test_the_isr_is_unchanged_while_no_member_is_alive() -> None:
     state = partition(1, 2)
     assert fence(state, live={}, min_isr=1) is state
 
@@ -83,7 +83,7 @@ def test_a_leader_that_steps_down_stays_in_the_isr_while_no_other_member_lives(
     assert (down.leader_epoch, down.partition_epoch) == (state.leader_epoch + 1, state.partition_epoch + 1)
 
 
-def test_the_leader_never_shrinks_itself_away() -> None:
+def test_the_leader_never_removes_itself_from_the_isr() -> None:
     state = partition(1, 2)
     assert shrink_isr(state, out_of_sync=[1, 2], min_isr=1).isr == refs(1)
     leaderless = offline(1, 2)
@@ -168,7 +168,7 @@ def test_lowering_the_minimum_forgets_former_members_in_the_same_write() -> None
     assert changed.partitions[1] is part.partitions[1]
 
 
-def test_raising_the_minimum_makes_nobody_eligible() -> None:
+def test_raising_the_minimum_adds_no_replica_to_the_elr() -> None:
     part = partition_set(partition(1, 2, 3, isr=refs(1)), config={"min.insync.replicas": "1"})
     changed = change_config(part, {"min.insync.replicas": "2"})
     assert changed.partitions == part.partitions
@@ -188,7 +188,7 @@ def test_raising_the_minimum_makes_nobody_eligible() -> None:
         (partition(1), (), 1, ()),
     ],
 )
-def test_who_is_about_to_stop_is_spared_as_long_as_the_minimum_stays(
+def test_stopping_followers_are_removable_down_to_the_minimum_isr(
     state: PartitionState, draining: tuple[int, ...], min_isr: int, expected: tuple[int, ...]
 ) -> None:
     alive = live(1, 2, 3) | live(*(broker(broker_id, draining=True) for broker_id in draining))
@@ -198,7 +198,7 @@ def test_who_is_about_to_stop_is_spared_as_long_as_the_minimum_stays(
 @pytest.mark.parametrize(
     "alive", [live(2, broker(3, draining=True)), live(broker(1, draining=True), 2, broker(3, draining=True))]
 )
-def test_without_a_leader_that_stays_nobody_is_spared(alive: dict[int, BrokerIdentity]) -> None:
+def test_no_follower_is_removable_without_a_stable_leader(alive: dict[int, BrokerIdentity]) -> None:
     assert removable_followers(partition(1, 2, 3), live=alive, min_isr=1) == ()
 
 

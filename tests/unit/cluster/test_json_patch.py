@@ -124,7 +124,7 @@ def test_operations(operation: dict[str, Any], result: list[int]) -> None:
         {"op": "add", "value": 1},
     ],
 )
-def test_what_cannot_be_applied_is_refused(operation: dict[str, Any]) -> None:
+def test_an_inapplicable_patch_is_rejected(operation: dict[str, Any]) -> None:
     with pytest.raises(PatchError):
         apply({"list": [1, 2]}, [operation])
 
@@ -160,6 +160,6 @@ def test_a_patch_copies_only_what_it_changes() -> None:
     assert result["spec"]["partitions"][0] is document["spec"]["partitions"][0]
 
 
-def test_a_value_that_is_not_json_is_refused() -> None:
+def test_a_value_that_is_not_json_is_rejected() -> None:
     with pytest.raises(PatchError, match="not JSON"):
         apply({}, [{"op": "add", "path": "/a", "value": {1, 2}}])

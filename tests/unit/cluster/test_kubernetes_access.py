@@ -124,7 +124,7 @@ def test_a_kubeconfig_is_read_as_kubectl_reads_it(tmp_path: Path) -> None:
         ({"server": "http://h"}, {"tokenFile": "missing"}, "no token in"),
     ],
 )
-def test_what_is_not_understood_is_said(
+def test_unsupported_kubeconfig_contents_are_reported(
     tmp_path: Path, cluster: dict[str, Any], user: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(AccessError, match=message):
@@ -132,14 +132,14 @@ def test_what_is_not_understood_is_said(
 
 
 @pytest.mark.parametrize("text", ["", "[]", "a: [", "current-context: gone"])
-def test_a_file_that_is_no_kubeconfig_is_refused(tmp_path: Path, text: str) -> None:
+def test_a_file_that_is_no_kubeconfig_is_rejected(tmp_path: Path, text: str) -> None:
     path = tmp_path / "kubeconfig"
     path.write_text(text)
     with pytest.raises(AccessError, match=str(path)):
         from_kubeconfig(path)
 
 
-def test_where_access_is_looked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_search_order_for_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     monkeypatch.delenv("KUBECONFIG", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))

@@ -49,7 +49,7 @@ def test_strings_are_escaped_as_go_does() -> None:
 
 
 @given(JSON_VALUES)
-def test_what_is_encoded_reads_back(value: object) -> None:
+def test_encoded_values_round_trip(value: object) -> None:
     body = encode(value)
     assert json.loads(body) == value
     assert not set(b"<>&") & set(body)
@@ -81,7 +81,7 @@ def test_an_object_comes_without_its_managers_and_with_its_kind() -> None:
     }
 
 
-def test_a_refusal_that_quotes_the_whole_object_still_says_what_is_wrong() -> None:
+def test_a_long_rejection_is_shortened_but_keeps_its_cause() -> None:
     message = (
         'Topic "a" is invalid: patch: Invalid value: "' + "x" * 5000 + '": unknown field "spec.partitoins"'
     )

@@ -357,13 +357,13 @@ class Loop:
         return seen
 
 
-def test_a_loop_that_answers_is_well_for_ever() -> None:
+def test_a_responsive_loop_stays_healthy() -> None:
     loop = Loop()
     assert loop.probe(range(1_000), works=True, answers=True) == {True}
     assert loop.pulse.unresponsive_s(999) == 0
 
 
-def test_a_busy_loop_is_believed_for_a_while() -> None:
+def test_a_busy_loop_counts_as_healthy_for_a_limited_time() -> None:
     loop = Loop()
     assert loop.probe(range(5), works=True, answers=True) == {True}
     assert loop.probe(range(5, 26), works=True, answers=False) == {True}

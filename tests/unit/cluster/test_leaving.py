@@ -86,7 +86,9 @@ def test_how_long_a_retired_broker_takes_no_role(
         (5, True, True, "is leaving the Cluster (spec.replicas)"),
     ],
 )
-def test_who_must_not_stand_in_an_assignment(broker_id: int, *, runs: bool, holds: bool, why: str) -> None:
+def test_the_reasons_why_a_broker_cannot_receive_replicas(
+    broker_id: int, *, runs: bool, holds: bool, why: str
+) -> None:
     spec = {"replicas": 4, "cordonedBrokers": [1], "drainedBrokers": [2]}
     cluster = Cluster.from_object(new_object(CLUSTER, "dev", spec))
     lease = BrokerLease(broker_id, "i" if runs else "", 1, {})

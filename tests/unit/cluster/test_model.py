@@ -217,7 +217,7 @@ def test_a_report_that_cannot_be_read_says_nothing(text: str) -> None:
     assert StorageReport.parse(text) == StorageReport()
 
 
-def test_who_has_nothing_to_report_does_not() -> None:
+def test_an_empty_storage_report_gives_an_empty_annotation() -> None:
     assert StorageReport().to_annotation() == ""
     assert len(StorageReport(message="x" * 5000).to_annotation()) < 400
 

@@ -84,7 +84,7 @@ def test_a_topic_change_needs_the_next_epoch_and_keeps_partitions() -> None:
     assert add_partitions(part, []) is part
 
 
-def test_an_isr_change_decided_before_a_config_change_is_refused() -> None:
+def test_an_isr_change_decided_before_a_config_change_is_rejected() -> None:
     part = partition_set(partition(1, 2), config={"min.insync.replicas": "2"})
     shrink = patch_partitions(part, {0: shrink_isr(part.partitions[0], out_of_sync=[2], min_isr=2)})
     stored = applied(part, patch_topic_epoch(part, change_config(part, {})))

@@ -121,7 +121,7 @@ def test_redirecting_keeps_what_was_added_for_both() -> None:
     assert (state.replicas, state.adding, state.removing) == ((3, 4, 1), (3, 4), (1,))
 
 
-def test_what_must_be_copied_waits_for_its_turn() -> None:
+def test_a_move_that_needs_copying_is_queued() -> None:
     before = partition(1, 2)
     waiting = request_reassignment(before, [3, 1])
     assert (waiting.replicas, waiting.adding, waiting.removing) == ((1, 2), (), ())
@@ -141,7 +141,7 @@ def test_what_must_be_copied_waits_for_its_turn() -> None:
 
 
 @pytest.mark.parametrize("target", [[], [1, 1], [1, 3, 3]])
-def test_impossible_targets_are_refused(target: list[int]) -> None:
+def test_impossible_targets_are_rejected(target: list[int]) -> None:
     for ask in (start_reassignment, request_reassignment):
         with pytest.raises(ValueError, match="different brokers"):
             ask(partition(1), target)
@@ -159,7 +159,7 @@ def test_a_higher_factor_moves_preferred_leaderships_to_brokers_that_have_few() 
         with_factor((0,), 0, brokers, in_sync={0}, load=load)
 
 
-def test_a_lower_factor_leaves_who_is_out_of_sync_then_who_shares_a_rack() -> None:
+def test_a_lower_factor_drops_out_of_sync_replicas_then_rack_duplicates() -> None:
     brokers = [broker(0, rack="a"), broker(1, rack="a"), broker(2, rack="b"), broker(3, rack="c")]
     replicas, load = (0, 1, 2, 3), Load()
     assert with_factor(replicas, 3, brokers, in_sync={0, 1, 2, 3}, load=load) == (0, 2, 3)
@@ -184,7 +184,7 @@ def test_new_partitions_are_led_and_in_sync() -> None:
         assert (state.leader_epoch, state.partition_epoch, state.elr) == (9, 0, ())
 
 
-def test_what_cannot_be_placed_is_refused() -> None:
+def test_an_impossible_placement_is_rejected() -> None:
     with pytest.raises(NotEnoughBrokers, match="replication factor 3 exceeds the 2 brokers"):
         assign_replicas(1, 3, [broker(0), broker(1)])
     with pytest.raises(ValueError, match="at least 1"):
@@ -193,6 +193,6 @@ def test_what_cannot_be_placed_is_refused() -> None:
         assign(1, 1, [broker(0)._replace(incarnation="")])
 
 
-def test_what_shares_partitions_is_kept_apart() -> None:
+def test_replica_sets_are_spread_over_all_broker_pairs() -> None:
     placed = assign_replicas(12, 2, [broker(b) for b in range(4)])
     assert len({frozenset(replicas) for replicas in placed}) == 6, "all pairs, so that failures spread"

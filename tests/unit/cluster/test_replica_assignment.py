@@ -28,6 +28,6 @@ def test_an_assignment_round_trips() -> None:
         "{",
     ],
 )
-def test_what_makes_no_sense_is_refused_with_the_annotations_name(text: str) -> None:
+def test_an_invalid_assignment_is_rejected_with_the_annotation_name(text: str) -> None:
     with pytest.raises(ValueError, match=r"strandline\.io/replica-assignment"):
         parse_assignment(text)

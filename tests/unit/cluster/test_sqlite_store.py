@@ -164,7 +164,7 @@ def test_only_renewals_of_leases_may_do_without_the_disk(
     run(body())
 
 
-def test_news_does_not_wait_for_a_write_that_waits(tmp_path: Path) -> None:
+def test_a_blocked_write_does_not_delay_watch_events(tmp_path: Path) -> None:
     async def body() -> None:
         store, other = SqliteStore(tmp_path / "cluster.db"), SqliteStore(tmp_path / "cluster.db")
         _, version = await store.list(TOPIC)
@@ -184,7 +184,7 @@ def test_news_does_not_wait_for_a_write_that_waits(tmp_path: Path) -> None:
     run(body())
 
 
-def test_closing_ends_watches_and_refuses_further_calls(tmp_path: Path) -> None:
+def test_closing_ends_watches_and_rejects_further_calls(tmp_path: Path) -> None:
     async def body() -> None:
         store = SqliteStore(tmp_path / "cluster.db")
         _, version = await store.list(TOPIC)
@@ -225,7 +225,7 @@ def test_the_validator_sees_old_and_new_and_may_fill_in_defaults(tmp_path: Path)
     run(body())
 
 
-def test_an_object_too_large_for_kubernetes_is_refused(tmp_path: Path) -> None:
+def test_an_object_too_large_for_kubernetes_is_rejected(tmp_path: Path) -> None:
     async def body() -> None:
         store = SqliteStore(tmp_path / "cluster.db")
         with pytest.raises(Invalid, match="limit"):
@@ -272,7 +272,7 @@ def test_the_history_on_disk_stays_bounded(tmp_path: Path) -> None:
     assert history <= events <= history + history // 4
 
 
-def test_unknown_kinds_are_refused(tmp_path: Path) -> None:
+def test_unknown_kinds_are_rejected(tmp_path: Path) -> None:
     async def body() -> None:
         store = SqliteStore(tmp_path / "cluster.db")
         with pytest.raises(Invalid, match="ConfigMap"):
@@ -303,7 +303,7 @@ def test_a_store_with_a_reserve_takes_writes_without_growing(tmp_path: Path) -> 
     asyncio.run(scenario())
 
 
-def test_what_was_removed_from_a_secret_is_kept_nowhere(tmp_path: Path) -> None:
+def test_data_removed_from_a_secret_is_not_retained(tmp_path: Path) -> None:
     async def scenario() -> None:
         path = tmp_path / "cluster.db"
         store = SqliteStore(path)

@@ -86,7 +86,7 @@ def test_valid_values_come_back_in_canonical_spelling(name: str, text: str, stor
         ("log.retention.hours", "1", r"\(did you mean retention.ms\?\)"),
     ],
 )
-def test_invalid_values_are_refused_with_the_reason(name: str, text: str, why: str) -> None:
+def test_invalid_values_are_rejected_with_the_reason(name: str, text: str, why: str) -> None:
     with pytest.raises(InvalidTopicConfig, match=why):
         topic_config.validate({name: text})
 
@@ -105,7 +105,7 @@ def test_invalid_values_are_refused_with_the_reason(name: str, text: str, why: s
         },
     ],
 )
-def test_refused_combinations(configs: dict[str, str]) -> None:
+def test_rejected_combinations(configs: dict[str, str]) -> None:
     with pytest.raises(InvalidTopicConfig):
         topic_config.validate(configs, tiering=True)
 
@@ -116,7 +116,7 @@ def test_tiering_needs_a_bucket() -> None:
         topic_config.validate({"remote.storage.enable": "true"})
 
 
-def test_what_cannot_be_used_leaves_the_rest() -> None:
+def test_unusable_configs_are_dropped_and_the_rest_is_kept() -> None:
     given = {"retention.ms": "7d", "segment.ms": "soon", "retention.sm": "1", "remote.storage.enable": "true"}
     assert topic_config.usable(given) == {"retention.ms": "604800000"}
     lags = {"min.compaction.lag.ms": "2d", "max.compaction.lag.ms": "1d", "flush.ms": "1"}

@@ -314,7 +314,7 @@ def test_many_small_topics_spread_as_one_large_one_would(count: int, factor: int
 
 @pytest.mark.parametrize("partitions", [1, 3, 10, 120])
 @pytest.mark.parametrize(("count", "factor"), [(3, 2), (3, 3), (4, 3), (5, 2), (5, 3), (6, 3), (9, 3)])
-def test_what_a_dead_broker_led_goes_evenly_to_all_others(count: int, factor: int, partitions: int) -> None:
+def test_leaderships_of_a_dead_broker_are_spread_evenly(count: int, factor: int, partitions: int) -> None:
     brokers = {broker_id: broker(broker_id) for broker_id in range(count)}
     load, states = Load(), []
     while len(states) < 10 * count * (count - 1):
@@ -362,7 +362,7 @@ def test_another_factor_keeps_racks_and_brokers_even(
 
 
 @given(st.integers(0, 3))
-def test_a_changed_partition_epoch_is_the_only_trace_of_nothing(extra: int) -> None:
+def test_the_partition_epoch_is_part_of_state_equality(extra: int) -> None:
     # The checks above rely on equality; a field that equality ignored would blind them.
     world = World(3, 1, unclean=False, flush_replicated=False)
     assert (replace(world.state, partition_epoch=world.state.partition_epoch + extra) == world.state) == (

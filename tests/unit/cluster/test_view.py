@@ -112,7 +112,7 @@ def test_a_successor_of_the_same_name_is_seen_while_the_old_one_waits() -> None:
     assert topic.topic_id == TOPIC_ID
 
 
-def test_of_two_topics_with_one_name_everybody_sees_the_older() -> None:
+def test_the_older_of_two_topics_with_one_name_is_visible() -> None:
     for order in (1, -1):
         cache = ClusterCache("dev")
         objects = []
@@ -230,7 +230,7 @@ def test_access_rules_of_all_sources_are_kept_on_disk() -> None:
     assert [(one.managed_by, one.rules) for one in found] == [(owner, (read,)) for owner in owners]
 
 
-def test_a_damaged_copy_is_refused() -> None:
+def test_a_damaged_copy_is_rejected() -> None:
     cache = ClusterCache("dev")
     cache.replace(LEASE, [stored(LEASE_1.to_object())])
     data = bytearray(cache.to_bytes())
@@ -364,7 +364,7 @@ def test_a_view_catches_up_after_an_interrupted_watch(error: Exception | None) -
     run(body())
 
 
-def test_a_view_keeps_what_it_knows_while_the_store_is_away() -> None:
+def test_a_view_keeps_its_state_during_a_store_outage() -> None:
     async def body() -> None:
         store = FlakyStore()
         await create_partition_set(store, "a")
@@ -382,7 +382,7 @@ def test_a_view_keeps_what_it_knows_while_the_store_is_away() -> None:
     run(body())
 
 
-def test_a_watch_is_not_trusted_for_ever() -> None:
+def test_a_view_relists_periodically() -> None:
     async def body() -> None:
         store = FlakyStore()
         async with following(store, relist_interval_s=0.02) as view:
@@ -433,7 +433,7 @@ def test_a_quiet_watch_is_resumed_at_once_and_one_that_does_not_last_with_pauses
     assert len(store.pauses) < 2_000, "a busy loop"
 
 
-def test_a_lease_that_stands_still_is_silent_and_one_that_is_renewed_is_not() -> None:
+def test_only_a_lease_without_renewals_becomes_stale() -> None:
     async def body() -> None:
         store = FlakyStore()
         for broker_id, holder in ((1, "start"), (2, "start"), (3, "")):
@@ -567,7 +567,7 @@ def test_a_refreshed_view_shows_a_list_that_began_afterwards() -> None:
     run(body())
 
 
-def test_a_view_cannot_be_refreshed_while_the_store_is_away() -> None:
+def test_a_refresh_fails_during_a_store_outage() -> None:
     async def body() -> None:
         store = FlakyStore()
         async with following(store) as view:

@@ -66,7 +66,7 @@ def test_replication_has_kafkas_names_and_defaults() -> None:
     assert load_with(f"replica.selector.class={near}").replica_selector_class == near
 
 
-def test_who_needs_rights_is_said_as_in_kafka(tmp_path: Path) -> None:
+def test_authorization_uses_kafkas_settings(tmp_path: Path) -> None:
     assert load_with("super.users=User:alice").authorization is None, "a list alone closes nothing"
     on = f"authorizer.class.name={STANDARD_AUTHORIZER}"
     for users in ("User:alice;User:CN=ops,O=Example", " User:alice ; User:CN=ops,O=Example; "):
@@ -138,7 +138,7 @@ def test_kubernetes_service_variables_are_no_settings() -> None:
         ("nonsense", "not key=value"),
     ],
 )
-def test_bad_settings_are_refused_with_the_reason(assignment: str, why: str) -> None:
+def test_bad_settings_are_rejected_with_the_reason(assignment: str, why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         load_with(assignment)
 
@@ -150,12 +150,12 @@ def test_every_problem_is_named_at_once() -> None:
     assert "environment: flush" in str(caught.value)
 
 
-def test_what_identifies_a_broker_is_needed() -> None:
+def test_the_broker_id_is_required() -> None:
     with pytest.raises(ConfigError, match="broker_id: needed"):
         load(None, ["data_dir=/d", "store=sqlite:/d/c"], {})
 
 
-def test_a_file_that_is_no_mapping_is_refused(tmp_path: Path) -> None:
+def test_a_file_that_is_no_mapping_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "broker.yaml"
     file.write_text("- a\n")
     with pytest.raises(ConfigError, match="key: value"):

@@ -42,7 +42,7 @@ def test_buckets(bucket: str) -> None:
         (("tiering_max_unuploaded_age_ms=10",), "tiering_max_unuploaded_age_ms"),
     ],
 )
-def test_what_does_not_go_together(assignments: tuple[str, ...], message: str) -> None:
+def test_conflicting_settings_are_rejected(assignments: tuple[str, ...], message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         config(*assignments)
 

@@ -19,7 +19,7 @@ def test_endpoints() -> None:
     )
 
 
-def test_clients_are_told_the_advertised_address() -> None:
+def test_a_listener_has_its_advertised_address() -> None:
     (listener,) = listeners(
         listeners="PLAINTEXT://0.0.0.0:9092", advertised_listeners="PLAINTEXT://kafka.example:19092"
     )
@@ -27,7 +27,7 @@ def test_clients_are_told_the_advertised_address() -> None:
     assert (listener.advertised_host, listener.advertised_port) == ("kafka.example", 19092)
 
 
-def test_what_is_not_advertised_is_advertised_as_it_listens() -> None:
+def test_the_advertised_address_defaults_to_the_listen_address() -> None:
     (listener,) = listeners(listeners="PLAINTEXT://127.0.0.1:0")
     assert (listener.advertised_host, listener.advertised_port) == ("127.0.0.1", 0)
     (listener,) = listeners(listeners="PLAINTEXT://:9092")
@@ -96,6 +96,6 @@ def test_the_listener_between_brokers_needs_a_token_and_no_protocol() -> None:
         ),
     ],
 )
-def test_refused(keys: dict[str, str], why: str) -> None:
+def test_rejected(keys: dict[str, str], why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         listeners(**keys)

@@ -50,7 +50,7 @@ def test_mechanisms_for_all_and_for_each() -> None:
     )
 
 
-def test_who_has_to_show_a_certificate() -> None:
+def test_client_auth_is_configured_per_listener() -> None:
     ca = "ssl_client_ca_file=/ca.pem"
     for value in ("none", "requested", "required"):
         found = listeners(*FOUR, ca, f"ssl.client.auth={value}")
@@ -79,7 +79,7 @@ def test_who_has_to_show_a_certificate() -> None:
         (["connections.max.reauth.ms=-1"], "below 0"),
     ],
 )  # fmt: skip
-def test_what_is_refused(assignments: list[str], why: str) -> None:
+def test_invalid_sasl_settings_are_rejected(assignments: list[str], why: str) -> None:
     with pytest.raises(ConfigError) as refused:
         config(*assignments)
     assert why in str(refused.value)

@@ -36,7 +36,7 @@ def test_a_test_is_as_bad_as_its_worst_entry(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["failed", "error", "skipped"])
-def test_what_is_allowed_must_pass(how: str) -> None:
+def test_tests_on_the_allow_list_must_pass(how: str) -> None:
     assert judge(outcomes(a="passed"), ["a"], []).good
     assert judge(outcomes(a=how), ["a"], [Finding("a", "it is known to fail")]).regressions == ("a",)
     assert judge(outcomes(b="passed"), ["a"], []).regressions == ("a",), "a test that is gone"
@@ -50,7 +50,7 @@ def test_a_known_race_neither_fails_the_run_nor_counts_as_passed(how: str) -> No
 
 
 @pytest.mark.parametrize("how", ["failed", "error", "skipped"])
-def test_what_does_not_pass_needs_a_cause(how: str) -> None:
+def test_a_failing_test_needs_a_finding(how: str) -> None:
     verdict = judge(outcomes(**{"t[x]": how, "u": how}), [], [Finding("t[*", "planned (later)")])
     assert verdict.unexplained == ("u",)
     assert (verdict.passed, verdict.later, verdict.good) == (0, 1, False)

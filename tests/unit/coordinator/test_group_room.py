@@ -52,14 +52,14 @@ class Bench:
         return ErrorCode.NONE
 
 
-def test_members(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_member_limit_rejects_only_new_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_MEMBERS", 2)
     bench = Bench()
     assert [bench.join(group) for group in "abc"] == [0, 0, ErrorCode.GROUP_MAX_SIZE_REACHED]
     assert bench.join("a", again=True) is ErrorCode.NONE
 
 
-def test_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_metadata_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     assert bench.join("a", groups.MAX_MEMBER_BYTES) is ErrorCode.MESSAGE_TOO_LARGE
     monkeypatch.setattr(groups, "MAX_METADATA_BYTES", 1_000)
@@ -68,7 +68,7 @@ def test_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
     assert bench.join("a", 401, again=True) is ErrorCode.GROUP_MAX_SIZE_REACHED
 
 
-def test_groups_and_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_groups_and_offsets_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     monkeypatch.setattr(groups, "MAX_OFFSETS", 3)
     assert bench.commit("a", 0, 1) is ErrorCode.NONE

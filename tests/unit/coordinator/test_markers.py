@@ -261,7 +261,7 @@ def test_questions_that_gather_go_out_together() -> None:
     run(scenario())
 
 
-def test_who_cannot_be_asked_is_not_available(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_coordinator_is_reported_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         away = {TxnPartition("t", 0): ErrorCode.COORDINATOR_NOT_AVAILABLE}
         for peer in (None, Peer(lambda _: None)):

@@ -109,7 +109,7 @@ def scenario(tmp_path: Path, test: Callable[[World], Awaitable[None]]) -> None:
     run(main())
 
 
-def test_what_is_committed_is_written_once_the_interval_is_over(tmp_path: Path) -> None:
+def test_committed_offsets_are_written_after_the_interval(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         await world.look()
         await world.commit("g", "orders", 17, 2)
@@ -160,7 +160,7 @@ def test_nothing_is_written_unless_something_changed(tmp_path: Path) -> None:
     scenario(tmp_path, test)
 
 
-def test_what_was_deleted_is_gone_from_the_next_one(tmp_path: Path) -> None:
+def test_deleted_offsets_are_missing_from_the_next_snapshot(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         await world.commit("g", "t", 1)
         await world.look()
@@ -178,7 +178,7 @@ def test_what_was_deleted_is_gone_from_the_next_one(tmp_path: Path) -> None:
     scenario(tmp_path, test)
 
 
-def test_what_is_on_its_way_is_not_in_it(tmp_path: Path) -> None:
+def test_uncommitted_records_are_not_in_a_snapshot(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         await world.commit("g", "t", 1)
         end = world.log.end_offset
@@ -323,9 +323,7 @@ def test_a_collection_that_fails_costs_nothing_and_is_made_up_for(tmp_path: Path
     scenario(tmp_path, test)
 
 
-def test_offsets_that_are_no_positions_are_left_out_and_said(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_invalid_offsets_are_omitted_and_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def test(world: World) -> None:
         await world.commit("g", "t", -5)
         await world.commit("g", "u", 5, partition=-1)
@@ -339,7 +337,7 @@ def test_offsets_that_are_no_positions_are_left_out_and_said(
     scenario(tmp_path, test)
 
 
-def test_who_stops_writes_what_is_not_due_yet(tmp_path: Path) -> None:
+def test_a_stop_writes_the_pending_snapshot(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         await world.commit("g", "t", 1)
         await world.look()
@@ -355,7 +353,9 @@ def test_who_stops_writes_what_is_not_due_yet(tmp_path: Path) -> None:
     scenario(tmp_path, test)
 
 
-def test_commits_go_on_while_a_large_one_is_encoded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commits_continue_while_a_large_snapshot_is_encoded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(offset_snapshots, "SLICE_S", -1.0)
 
     async def test(world: World) -> None:
@@ -389,7 +389,7 @@ def test_commits_go_on_while_a_large_one_is_encoded(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("turns", [1, 8])
-def test_one_that_is_encoded_when_its_epoch_ends_is_not_written(
+def test_a_snapshot_is_discarded_if_its_epoch_ends_during_encoding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
     monkeypatch.setattr(offset_snapshots, "SLICE_S", -1.0)

@@ -73,7 +73,7 @@ def play(tmp_path: Path, bucket: Bucket, test: Callable[[Bench], Coroutine[Any, 
     virtually(scenario)
 
 
-def test_what_only_the_bucket_has_is_in_the_log_before_anybody_is_served(tmp_path: Path) -> None:
+def test_offsets_from_the_bucket_are_appended_before_serving(tmp_path: Path) -> None:
     async def test(bench: Bench) -> None:
         bench.lead_recovering(3)
         await asyncio.sleep(0.5)
@@ -102,7 +102,7 @@ def test_where_there_is_no_snapshot_it_serves_at_once(tmp_path: Path) -> None:
     play(tmp_path, Bucket(), test)
 
 
-def test_a_bucket_that_is_away_is_waited_for(tmp_path: Path) -> None:
+def test_recovery_waits_out_a_bucket_outage(tmp_path: Path) -> None:
     bucket = Bucket(b"a", away=20)
 
     async def test(bench: Bench) -> None:
@@ -132,7 +132,7 @@ def test_a_log_that_takes_nothing_is_waited_for(tmp_path: Path) -> None:
     play(tmp_path, Bucket(b"a"), test)
 
 
-def test_who_is_deposed_meanwhile_appends_nothing(tmp_path: Path) -> None:
+def test_a_coordinator_deposed_during_recovery_appends_nothing(tmp_path: Path) -> None:
     async def test(bench: Bench) -> None:
         bench.lead_recovering(3)
         await asyncio.sleep(0.5)
@@ -146,7 +146,7 @@ def test_who_is_deposed_meanwhile_appends_nothing(tmp_path: Path) -> None:
     play(tmp_path, Bucket(b"a"), test)
 
 
-def test_what_the_log_has_is_not_appended_again(tmp_path: Path) -> None:
+def test_offsets_already_in_the_log_are_not_appended_again(tmp_path: Path) -> None:
     async def test(bench: Bench) -> None:
         bench.lead_recovering(3)
         await asyncio.sleep(2)
@@ -187,7 +187,7 @@ def test_an_error_that_no_retry_mends_is_a_load_that_failed(tmp_path: Path) -> N
     play(tmp_path, bucket, test)
 
 
-def test_a_partition_that_is_not_recovering_asks_nobody(tmp_path: Path) -> None:
+def test_a_partition_that_is_not_recovering_does_not_read_the_bucket(tmp_path: Path) -> None:
     bucket = Bucket(b"a")
 
     async def test(bench: Bench) -> None:

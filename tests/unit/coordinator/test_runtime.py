@@ -92,7 +92,7 @@ def test_appends_are_settled_in_order_and_may_lead_to_more(tmp_path: Path) -> No
     run(scenario())
 
 
-def test_a_write_that_fails_is_taken_back_by_the_shard(tmp_path: Path) -> None:
+def test_a_failed_write_is_rolled_back_by_the_shard(tmp_path: Path) -> None:
     async def scenario() -> None:
         disk = FailingDisk(tmp_path)
         bench = Bench(tmp_path, disk=disk)
@@ -114,7 +114,7 @@ def test_a_write_that_fails_is_taken_back_by_the_shard(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_records_that_the_log_refuses_fail_at_once(tmp_path: Path) -> None:
+def test_records_that_the_log_rejects_fail_at_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
@@ -158,7 +158,7 @@ def test_a_failed_sync_makes_the_shard_start_over_from_the_log(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("successor", [True, False])
-def test_when_leadership_goes_everybody_who_waits_is_sent_away(tmp_path: Path, successor: bool) -> None:
+def test_waiting_requests_fail_when_leadership_is_lost(tmp_path: Path, successor: bool) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
@@ -188,7 +188,7 @@ def test_when_leadership_goes_everybody_who_waits_is_sent_away(tmp_path: Path, s
     run(scenario())
 
 
-def test_between_the_end_of_an_epoch_and_the_news_of_it_nothing_is_served(tmp_path: Path) -> None:
+def test_nothing_is_served_between_resignation_and_reconciliation(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
@@ -219,9 +219,7 @@ def test_timers_fire_by_the_monotonic_clock_and_never_before_their_deadline(tmp_
     run(scenario())
 
 
-def test_a_commit_that_takes_too_long_is_answered_and_stays_on_its_way(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_slow_commit_times_out_but_stays_in_flight(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
@@ -262,7 +260,7 @@ def test_a_shard_is_loaded_to_the_end_of_the_log_before_it_serves(tmp_path: Path
     run(scenario())
 
 
-def test_loading_leaves_turns_to_everybody_else(tmp_path: Path) -> None:
+def test_loading_yields_to_the_event_loop(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.fill(20_000, batch_size=2000)
@@ -283,7 +281,7 @@ def test_loading_leaves_turns_to_everybody_else(tmp_path: Path) -> None:
     asyncio.run(scenario())  # loading yields by the loop's clock, which must advance while it computes
 
 
-def test_it_waits_until_what_it_read_is_committed(tmp_path: Path) -> None:
+def test_loading_waits_until_the_replayed_records_are_committed(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.fill(10)
@@ -377,7 +375,7 @@ def test_a_log_that_cannot_be_replayed_is_not_served_and_tried_again_later(
     run(scenario())
 
 
-def test_closing_sends_everybody_away(tmp_path: Path) -> None:
+def test_closing_fails_all_waiting_requests(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
@@ -395,7 +393,7 @@ def records(count: int, *, key: bytes = b"k") -> list[Record]:
     return [Record(timestamp=NOW_MS, key=key, value=b"v") for _ in range(count)]
 
 
-def test_a_shard_hears_of_the_end_of_a_transaction_in_the_order_of_its_log(tmp_path: Path) -> None:
+def test_a_shard_sees_transaction_markers_in_log_order(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         marker = Marker(7, 0, 4, committed=True, transaction_version=0)

@@ -63,7 +63,7 @@ def test_heartbeats_neither_grow_the_heap_nor_arm_the_loop_again() -> None:
     assert bench.loop.armed == 1
 
 
-def test_timers_that_come_and_go_leave_nothing_behind() -> None:
+def test_cancelled_timers_do_not_accumulate() -> None:
     bench = Bench()
     for number in range(10_000):
         bench.timers.set("a", number, 100.0, 0)

@@ -45,7 +45,7 @@ def test_records_that_only_a_leader_acknowledged_may_go_with_it() -> None:
     assert verdict.passed_over == {"lost": 1, "one offset for two": 1, "offset went back": 1}
 
 
-def test_what_consumers_saw_must_stay_with_acks_1_too() -> None:
+def test_consumed_records_must_not_change_with_acks_1_either() -> None:
     history = _lossy()
     history.polls["r"] = [Read(0, 0, _key(0))]
     assert dict(check(history, tolerated=UNREPLICATED).counts) == {"read, then changed": 1}
@@ -92,7 +92,7 @@ def test_damaged_records_are_found() -> None:
 @pytest.mark.parametrize(
     ("final", "rule"), [([0], "read, then gone"), ([0, 7], "read, then changed")], ids=["gone", "changed"]
 )
-def test_what_was_seen_must_be_in_the_log_in_the_end(final: list[int], rule: str) -> None:
+def test_consumed_records_must_be_in_the_final_log(final: list[int], rule: str) -> None:
     seen = _seen([(0, 0), (1, 1)])
     seen.check([Read(0, offset, _key(number)) for offset, number in enumerate(final)])
     assert set(seen.counts) == {rule}
@@ -242,7 +242,7 @@ def _without_broker(snapshot: Snapshot) -> Snapshot:
         (_without_broker, "broker 2 is not there"),
     ],
 )
-def test_what_is_not_well_is_named(spoil: Callable[[Snapshot], Snapshot], text: str) -> None:
+def test_cluster_problems_are_reported(spoil: Callable[[Snapshot], Snapshot], text: str) -> None:
     problems = spoil(_well()).problems(3)
     assert len(problems) == 1
     assert text in problems[0]

@@ -57,7 +57,7 @@ def test_a_record_of_a_confirmed_transaction_is_there(
 
 
 @pytest.mark.parametrize("name", ["b", "c"])
-def test_a_record_of_an_aborted_transaction_is_not(history: TransactionHistory, name: str) -> None:
+def test_a_record_of_an_aborted_transaction_must_be_absent(history: TransactionHistory, name: str) -> None:
     history.written.append(read(6, name, 0))
     history.copied.append(read(10, name, 0))
     assert counts(history) == {"aborted, but there": 1}

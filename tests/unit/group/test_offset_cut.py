@@ -64,7 +64,7 @@ def test_changes_after_the_cut_are_not_in_it(
     assert taken(table.cut()) == contents(table), "the next cut sees everything"
 
 
-def test_what_is_put_or_removed_is_counted() -> None:
+def test_puts_and_removals_are_counted_as_changes() -> None:
     table = OffsetTable()
     key = OffsetKey("g", "t", 0)
     table.put(key, 0, value(1))

@@ -166,7 +166,7 @@ def committed(driver: Driver, topic_id: UUID, offset: int) -> None:
     driver.carry_out(driver.shard.commit_offsets(driver.ask(f"t{offset}"), CommitRequest("g", topics), 0))
 
 
-def test_a_topic_made_anew_does_not_get_the_offsets_of_the_deleted_one() -> None:
+def test_a_recreated_topic_does_not_inherit_offsets() -> None:
     driver = Driver(GroupConfig(), auto_commit=False)
     committed(driver, OLD, 500)
     driver.commit_next()
@@ -207,7 +207,7 @@ def test_offsets_without_a_topic_id_are_valid_while_their_topic_has_its_name() -
 # -- out of the bucket --
 
 
-def test_of_a_snapshot_a_shard_takes_what_it_lacks_as_it_was_committed() -> None:
+def test_a_shard_takes_only_missing_offsets_from_a_snapshot() -> None:
     shard = replayed(("a", 7, -1), ("b", None, -1))
     topic_id = UUID(int=9)
     snapshot = {

@@ -284,7 +284,7 @@ def test_random_operations(
         assert fresh.describe_group(group_id) == world.shard.describe_group(group_id)
 
 
-def test_the_random_clients_get_everywhere() -> None:
+def test_the_random_clients_reach_every_group_state() -> None:
     """The property above is worth something only if its clients reach every state and most errors."""
     import random
 

@@ -98,7 +98,7 @@ def test_keys() -> None:
         assert decode_key(other.to_bytes(2, "big") + b"whatever") is None
 
 
-def test_unknown_versions_and_too_long_strings_are_refused() -> None:
+def test_unknown_versions_and_too_long_strings_are_rejected() -> None:
     with pytest.raises(DecodeError):
         decode_offset_value(b"\x00\x05" + bytes(30))
     with pytest.raises(DecodeError):
@@ -108,7 +108,7 @@ def test_unknown_versions_and_too_long_strings_are_refused() -> None:
 
 
 @given(st.sampled_from(sorted(_KAFKA)), st.data())
-def test_broken_bytes_are_refused_and_nothing_else_happens(name: str, data: st.DataObject) -> None:
+def test_broken_bytes_are_rejected_and_nothing_else_happens(name: str, data: st.DataObject) -> None:
     key, value = _KAFKA[name]
     for whole, decoders in ((key, [decode_key]), (value or b"", [decode_offset_value, decode_group_value])):
         bad = bytearray(whole[: data.draw(st.integers(0, len(whole)))])

@@ -113,7 +113,7 @@ def test_a_long_client_id_is_cut_in_the_member_id() -> None:
     assert member_id.startswith("ää")
 
 
-def test_pending_members_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_members_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(classic_protocol, "MAX_PENDING_MEMBERS", 3)
     driver = Driver(GroupConfig())
     for number in range(4):
@@ -144,13 +144,13 @@ def test_a_loaded_group_that_is_too_large_rebalances() -> None:
     assert driver.answers["t0"]["generation_id"] == 5
 
 
-def test_a_loaded_group_goes_on() -> None:
+def test_a_loaded_group_stays_stable() -> None:
     driver = loaded_group(GroupConfig(), 3)
     assert driver.shard.describe_group("g")["group_state"] == "Stable"
     assert driver.timers == {("session", "g", f"m{n}"): 10_000 for n in range(3)} | {("expiry",): 600_000}
 
 
-def test_outcomes_of_a_former_life_mean_nothing() -> None:
+def test_append_outcomes_after_an_unload_are_ignored() -> None:
     driver = Driver(GroupConfig(), auto_commit=False)
     driver.carry_out(driver.shard.join_group(driver.ask("t"), _JOIN, 0))
     token = driver.in_flight[0][1].token
@@ -175,7 +175,7 @@ def test_rng_makes_member_ids() -> None:
     assert first_id(1) != first_id(2)
 
 
-def test_what_clients_say_stays_on_short_lines_of_the_log() -> None:
+def test_client_strings_are_escaped_and_truncated_in_logs() -> None:
     driver = Driver(GroupConfig(initial_rebalance_delay_ms=0))
     notes: list[str] = []
     for member, version in (("a", 3), ("b", 3)):

@@ -124,7 +124,7 @@ def member_of(log: Log) -> str:
     return str(log.answers["join"]["member_id"])
 
 
-def test_only_the_present_generation_commits_and_a_rebalance_is_no_reason_to_refuse() -> None:
+def test_only_the_present_generation_commits_and_a_rebalance_is_no_reason_to_reject() -> None:
     log = Log()
     member_id = member_of(log)
     assert log.send(5, member_id=member_id, generation_id=1) is NONE, "it waits for its assignment"

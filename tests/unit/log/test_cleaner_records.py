@@ -115,7 +115,7 @@ def chosen(records: list[Record], latest: dict[bytes, int], end: int, *, drop: b
     st.booleans(),
     st.sampled_from([None, 1_700_000_111_111]),
 )
-def test_what_stays_is_as_it_was(
+def test_retained_records_are_unchanged(
     drawn: tuple[bytes, list[Record]], data: st.DataObject, drop: bool, horizon: int | None
 ) -> None:
     batch, records = drawn
@@ -205,7 +205,7 @@ def test_broken_records_are_named_never_misread(
             assert expected is None or any(record.offset < header.base_offset for record in expected)
 
 
-def test_long_keys_are_told_apart_from_short_ones() -> None:
+def test_long_keys_do_not_collide_with_short_ones() -> None:
     long = b"k" * (MAX_PLAIN_KEY_BYTES + 1)
     assert len(key_identity(long)) == MAX_PLAIN_KEY_BYTES + 1
     assert key_identity(long) != long

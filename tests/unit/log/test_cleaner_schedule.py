@@ -188,7 +188,7 @@ class Patient(InlineWorker):
 
 
 @pytest.mark.parametrize("how", ["stop", "truncate", "purge"])
-def test_what_runs_is_aborted(tmp_path: Path, how: str) -> None:
+def test_a_running_cleaning_is_aborted(tmp_path: Path, how: str) -> None:
     Patient.reached.clear()
     Patient.go_on.clear()
 
@@ -216,7 +216,7 @@ def test_what_runs_is_aborted(tmp_path: Path, how: str) -> None:
     run(tmp_path, test, asyncio.run, make_worker=Patient)  # the worker needs a real thread to block
 
 
-def test_the_loop_goes_on_after_its_backoff_and_stops_at_once(tmp_path: Path) -> None:
+def test_the_loop_resumes_after_its_backoff_and_stops_immediately(tmp_path: Path) -> None:
     async def test(harness: Harness) -> None:
         loop = asyncio.create_task(harness.cleaner.run())
         await asyncio.sleep(0)

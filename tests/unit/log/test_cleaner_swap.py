@@ -87,7 +87,7 @@ def no_leftovers(log: Log) -> None:
     assert log.cleaning is None
 
 
-def test_there_are_steps_enough() -> None:
+def test_the_scenario_has_enough_steps() -> None:
     assert STEPS >= 1 + 3 * 3, "the map, and three steps for each of several replacements"
 
 
@@ -281,7 +281,7 @@ def test_aborted_by_the_stop_of_the_cleaner(step: int) -> None:
     no_leftovers(log)
 
 
-def test_left_in_the_middle_it_withdraws_too() -> None:
+def test_an_abandoned_cleaning_is_rolled_back() -> None:
     _, log = managed(SimDisk())
     fill(log)
     steps = prepare(log).steps()

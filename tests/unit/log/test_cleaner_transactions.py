@@ -47,7 +47,7 @@ def test_an_aborted_value_replaces_nothing_and_goes(open_log: OpenLog) -> None:
     assert [record.value for record in contents(log) if record.value in (b"good", b"aborted")] == [b"good"]
 
 
-def test_a_transaction_whose_marker_lies_behind_the_cleaned_part(open_log: OpenLog) -> None:
+def test_a_transaction_whose_marker_is_after_the_cleaned_range(open_log: OpenLog) -> None:
     log = open_log(ROOMY)
     append(log, keyed([(b"k", b"good")]))
     write(log, 7, 0, b"k", b"aborted")

@@ -38,14 +38,14 @@ def whole(log: Log) -> bytes:
     return found.read()
 
 
-def test_partitions_that_nobody_uses_share_a_few_files(tmp_path: Path) -> None:
+def test_idle_partitions_stay_within_the_open_file_limit(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     _, opened = many_logs(disk, 3 * MOST)
     assert len(opened) == 3 * MOST
     assert disk.open_files <= MOST
 
 
-def test_so_do_those_that_are_written_to(tmp_path: Path) -> None:
+def test_active_partitions_stay_within_the_open_file_limit(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     logs, opened = many_logs(disk, 3 * MOST)
     for size in (10, 20, 30):
@@ -82,7 +82,7 @@ def test_partitions_that_are_written_in_turn_keep_their_files_while_nearly_all_f
     assert all(log.active._file is not None for log in opened)
 
 
-def test_what_was_written_before_a_file_was_let_go_is_synced() -> None:
+def test_writes_to_an_evicted_file_are_synced() -> None:
     disk = SimDisk()
     _, (first, *others) = many_logs(disk, 2 * MOST)
     append(first)
@@ -121,7 +121,7 @@ def test_a_sync_waits_for_a_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     assert log.synced_end == 1
 
 
-def test_logs_may_be_opened_while_others_look_at_all() -> None:
+def test_logs_may_be_opened_while_all_logs_are_iterated() -> None:
     logs, _ = many_logs(SimDisk(), 3)
     seen = 0
     for _ in logs:

@@ -393,7 +393,7 @@ def test_names() -> None:
         assert parse_log_directory(name) is None
 
 
-def test_checkpoint_files_are_read_back_or_refused(disk: FailingDisk) -> None:
+def test_checkpoint_files_are_read_back_or_rejected(disk: FailingDisk) -> None:
     offsets = {("a b".replace(" ", "-"), 0): 5, ("z", 10): 1 << 60}
     disk.write_atomic("c", encode_offsets(offsets))
     assert read_offsets(disk, "c") == offsets

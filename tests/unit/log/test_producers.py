@@ -103,7 +103,7 @@ def test_sequence_zero_follows_the_last_one() -> None:
     assert state.validate_batch(1, 0, 0, 4) is None
 
 
-def test_changes_can_be_taken_back() -> None:
+def test_changes_can_be_rolled_back() -> None:
     state = ProducerState()
     state.note(1, 0, 0, 0, 0, NOW_MS)
     state.settle()
@@ -141,7 +141,7 @@ def test_the_number_of_producers_is_bounded() -> None:
     assert state.get(0) is None
 
 
-def test_ids_that_somebody_makes_up_push_out_each_other() -> None:
+def test_made_up_producer_ids_evict_only_each_other() -> None:
     state = ProducerState(max_producers=16)
     for number in range(2):
         state.note(1, 0, number, 0, number, NOW_MS)  # a producer at work

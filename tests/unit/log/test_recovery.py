@@ -54,7 +54,7 @@ def test_a_torn_tail_is_cut_at_every_byte(open_log: OpenLog, disk: FailingDisk) 
 
 @pytest.mark.parametrize("segment_bytes", [1 << 20, 400], ids=["one segment", "several segments"])
 @pytest.mark.parametrize("seed", range(8))
-def test_what_is_accepted_after_a_sync_failed_for_a_killed_process_survives_a_power_cut(
+def test_records_accepted_after_a_kill_and_a_failed_sync_survive_a_power_cut(
     seed: int, segment_bytes: int
 ) -> None:
     """The pages of a failed sync can be read and count as written, so the next sync alone would pass over them."""
@@ -248,9 +248,7 @@ def test_a_corrupt_batch_in_the_middle_is_reported_and_harms_no_other_read(
     assert [found.reason for found in log.verify()] == [f"wrong checksum of the batch at offset {base + 3}"]
 
 
-def test_a_clean_stop_is_believed_unless_the_tail_says_otherwise(
-    open_log: OpenLog, disk: FailingDisk
-) -> None:
+def test_a_clean_stop_is_trusted_unless_the_tail_is_corrupt(open_log: OpenLog, disk: FailingDisk) -> None:
     content = fill(open_log, 10, clean=True)
     log = open_log(SMALL, clean=True)
     assert (log.recovery.clean, log.recovery.segments_checked, log.end_offset) == (True, 0, 10)

@@ -64,7 +64,7 @@ def test_a_log_without_aborted_transactions_has_no_index(open_log: OpenLog, disk
     assert not [name for name in disk.listdir("topic-0") if name.endswith(".txnindex")]
 
 
-def test_what_overlaps_is_found_over_segments(open_log: OpenLog) -> None:
+def test_overlapping_aborts_are_found_across_segments(open_log: OpenLog) -> None:
     log = open_log(SMALL)
     expected = fill(log, 40)
     assert len(log.segments) > 5
@@ -118,7 +118,7 @@ def test_a_damaged_index_is_rebuilt(open_log: OpenLog, disk: FailingDisk) -> Non
     assert aborted(again) == expected
 
 
-def test_a_cut_goes_back_in_time(open_log: OpenLog) -> None:
+def test_truncation_rolls_back_the_transaction_state(open_log: OpenLog) -> None:
     log = open_log(SMALL)
     expected = fill(log)
     (producer_id, first, marker) = expected[-1]

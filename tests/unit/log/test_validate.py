@@ -146,7 +146,7 @@ def test_conversion_to_the_topics_codec(source: Compression, target: str) -> Non
     assert (stored.producer_id, stored.producer_epoch, stored.base_sequence) == (9, 1, 7)
 
 
-def test_conversion_judges_the_size_again_and_refuses_what_does_not_decompress() -> None:
+def test_conversion_judges_the_size_again_and_rejects_what_does_not_decompress() -> None:
     batch = make_batch(1, size=5000, compression=Compression.GZIP)
     config = LogConfig(compression_type="uncompressed", max_message_bytes=1000)
     assert refused(batch, config) is ErrorCode.MESSAGE_TOO_LARGE
@@ -183,7 +183,7 @@ COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
 
 
 @pytest.mark.parametrize("config", [LogConfig(), COMPACTED])
-def test_a_batch_has_no_more_records_than_somebody_may_have_to_go_through(config: LogConfig) -> None:
+def test_the_record_count_of_a_batch_is_limited(config: LogConfig) -> None:
     validate_client_batch(memoryview(many_records(BATCH_RECORDS_MIN)), LogConfig(), NOW_MS)
     assert refused(many_records(BATCH_RECORDS_MIN + 1), config) is ErrorCode.MESSAGE_TOO_LARGE
     assert config.max_message_bytes // 7 < BATCH_RECORDS_MIN, "what is not compressed always fits"
@@ -192,7 +192,7 @@ def test_a_batch_has_no_more_records_than_somebody_may_have_to_go_through(config
 @pytest.mark.parametrize(
     "config", [COMPACTED, LogConfig(compression_type="lz4"), LogConfig(message_timestamp_before_max_ms=1000)]
 )
-def test_a_long_look_is_for_a_thread(config: LogConfig) -> None:
+def test_expensive_validation_is_deferred_to_a_thread(config: LogConfig) -> None:
     batch = memoryview(many_records(20_000))
     with pytest.raises(DeepValidationRequiredError) as caught:
         validate_client_batch(batch, config, NOW_MS)
@@ -204,7 +204,7 @@ def test_a_long_look_is_for_a_thread(config: LogConfig) -> None:
 
 
 @pytest.mark.parametrize("codec", [Compression.GZIP, Compression.SNAPPY, Compression.LZ4, Compression.ZSTD])
-def test_what_unpacks_to_too_much_is_refused(codec: Compression) -> None:
+def test_a_batch_that_decompresses_to_too_much_is_rejected(codec: Compression) -> None:
     size = UNPACKED_BYTES_MIN + 1
     value = encode_varint(size) + bytes(size)
     body = b"\0\0\0\0" + value + b"\0"
@@ -226,7 +226,7 @@ def test_record_headers_count_too() -> None:
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_a_look_checks_records_to_their_end() -> None:
+def test_deep_validation_checks_whole_records() -> None:
     for record in (
         b"\x0c\0\0\0\0\1\2",
         b"\x0e\0\0\0\0\1\0\0",

@@ -28,7 +28,7 @@ def test_every_condition_has_a_next_step() -> None:
     assert POSITIVE == status.POSITIVE
 
 
-def test_a_problem_is_told_once() -> None:
+def test_a_problem_is_reported_once() -> None:
     found = problems(
         "Topic t",
         {
@@ -61,7 +61,7 @@ def test_another_broker_may_say_more_than_this_version_knows() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b"{}", b'{"disk":[1,"x"],"topics":{},"lags":[],"lagsLeftOut":0}']
 )
-def test_what_is_no_share_is_refused(body: bytes) -> None:
+def test_an_invalid_share_is_rejected(body: bytes) -> None:
     with pytest.raises(ValueError, match=r"."):
         Share.from_json(body)
 

@@ -70,7 +70,7 @@ def test_first_come_first_served() -> None:
     assert not line.contended()
 
 
-def test_whoever_hoards_does_not_hold_up_usual_requests() -> None:
+def test_a_huge_request_does_not_delay_ordinary_ones() -> None:
     line = Line(limit=256 * MIB)
     held = line.must_acquire(90 * MIB)
     assert line.pool.try_acquire(90 * MIB) is None
@@ -84,14 +84,14 @@ def test_whoever_hoards_does_not_hold_up_usual_requests() -> None:
     assert line.turn() == ["hoarder"]
 
 
-def test_a_hoarder_who_left_reserves_nothing() -> None:
+def test_a_cancelled_huge_request_reserves_nothing() -> None:
     line = Line(limit=256 * MIB)
     line.must_acquire(90 * MIB)
     line.pool.wait(90 * MIB, lambda _: None).cancel()
     assert len([line.must_acquire(MIB) for _ in range(60)]) == 60, "more than the quarter"
 
 
-def test_a_large_request_is_not_overtaken_for_ever() -> None:
+def test_a_large_request_is_not_starved() -> None:
     line = Line()
     held = [line.must_acquire(MIB) for _ in range(6)]
     line.wait("large", 4 * MIB)
@@ -133,7 +133,7 @@ def test_the_small_share_and_its_gate() -> None:
         line.pool.refund(MIB)
 
 
-def test_the_gate_closes_again_behind_the_first_who_fills_it() -> None:
+def test_the_gate_closes_again_when_the_first_waiter_fills_the_share() -> None:
     line = Line()
     line.pool.charge(MIB)
     line.pool.wait(0, lambda _: line.pool.charge(MIB))

@@ -91,7 +91,7 @@ def test_a_large_frame_is_received_in_its_place_and_the_next_one_hardly_copied()
     assert here.receive(b"x") == WHOLE
 
 
-def test_what_is_kept_is_not_copied_again_for_each_frame_of_it() -> None:
+def test_buffered_bytes_are_not_copied_for_each_frame() -> None:
     here = Receiving()
     here.receive(frame(b"first") + frame(b"second") + frame(b"third"))
     here.inbox.settle(9, 0)

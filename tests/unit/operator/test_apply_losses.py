@@ -99,7 +99,7 @@ def test_a_second_cluster_in_the_same_files_does_not_replace_the_first(cluster, 
         assert "authorization" in cluster.spec
 
 
-def test_a_folder_of_another_cluster_removes_nothing(cluster):
+def test_manifests_of_another_cluster_remove_nothing(cluster):
     apply(cluster, manifest(CLUSTER, "prod", **SECURED))
     assert "spec.authorization is removed" in start_with(cluster, ROOT / "examples")
     assert "authorization" in cluster.spec
@@ -113,7 +113,7 @@ def test_the_examples_start_without_a_warning(cluster):
         cluster.settle()
 
 
-def test_defaults_of_the_command_line_win_over_the_folder(cluster):
+def test_command_line_defaults_override_the_manifests(cluster):
     start_with(cluster, ROOT / "examples", config={"retention.ms": "-1"})
     assert cluster.spec["config"] == {"retention.ms": "-1"}
 

@@ -69,7 +69,7 @@ def test_other_encodings_are_named_and_bytes_stay_bytes() -> None:
         (b'{"value": 1, "timestamp": 1700000000}', "write milliseconds"),
     ],
 )
-def test_json_that_is_no_record_is_refused_with_its_cause(line: bytes, why: str) -> None:
+def test_json_that_is_no_record_is_rejected_with_its_cause(line: bytes, why: str) -> None:
     with pytest.raises(InputError, match=why.replace("?", r"\?")):
         parse_json(line, [])
 
@@ -101,7 +101,7 @@ def test_places_are_read_as_people_write_them(text: str, position: Position) -> 
 
 
 @pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm"])
-def test_a_place_that_could_be_another_is_refused(text: str) -> None:
+def test_a_place_that_could_be_another_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="write beginning, end"):
         parse(text, 0)
 
@@ -193,7 +193,7 @@ def test_habits_of_other_tools_reach_the_command_that_is_meant(
         ("apply", "as in -f FILE"),
     ],
 )
-def test_what_cannot_be_run_is_answered_with_the_right_command(typed: str, answer: str) -> None:
+def test_an_unknown_command_suggests_the_right_one(typed: str, answer: str) -> None:
     done = CliRunner().invoke(main, typed.split(), prog_name="strandline")
     assert done.exit_code == 2
     assert answer in done.output

@@ -12,7 +12,7 @@ from strandline_operator import cli
 PACKAGE = Path(cli.__file__).parent
 
 
-def test_every_command_stands_in_the_table_and_does_what_it_says() -> None:
+def test_every_command_is_in_the_table_and_has_help() -> None:
     context = click.Context(cli.main)
     found: set[click.Command] = set()
     inner: set[click.Command] = set()

@@ -61,13 +61,13 @@ def test_rules_and_table_agree(kind: str) -> None:
         ({"retention.ms": 604800000.0, "retention.bytes": None}, []),
     ],
 )  # fmt: skip
-def test_what_one_topic_shows(config: dict[str, Any], expected: list[str]) -> None:
+def test_the_config_problems_of_one_topic(config: dict[str, Any], expected: list[str]) -> None:
     found = [str(problem) for problem in config_problems("Topic", {"config": config}, None)]
     assert len(found) == len(expected)
     assert all(text in problem for text, problem in zip(expected, found, strict=True)), found
 
 
-def test_what_is_stored_already_can_stay() -> None:
+def test_stored_invalid_configs_do_not_block_updates() -> None:
     unknown = {"retention.sm": "1", "segment.ms": "soon"}
     for rule in rules(TABLES["Topic"]):
         expression = with_optional(rule["rule"], has_value=True)

@@ -102,7 +102,7 @@ def test_every_list_of_specs_is_bounded(kind: str) -> None:
             assert "maxProperties" in schema, path
 
 
-def test_rules_stand_only_on_what_users_write_and_help(kind: str) -> None:
+def test_only_user_written_kinds_have_rules(kind: str) -> None:
     rules = [
         rule
         for _, schema in nodes(definitions()[kind].schema)
@@ -121,7 +121,7 @@ def test_rules_stand_only_on_what_users_write_and_help(kind: str) -> None:
         cel.compile(rule["rule"])
 
 
-def test_printer_columns_answer_the_first_question(kind: str) -> None:
+def test_printer_columns_show_the_essential_status(kind: str) -> None:
     columns = {column["name"] for column in crds()[kind]["spec"]["versions"][0]["additionalPrinterColumns"]}
     assert "Age" in columns
     if kind in ("Cluster", "Topic"):
@@ -146,7 +146,7 @@ def refused(kind: str, obj: dict[str, Any]) -> list[Problem]:
     return [*unknown_fields(obj, schema), *schema_problems(kind, obj)]
 
 
-def test_what_the_code_writes_fits() -> None:
+def test_generated_objects_satisfy_the_schemas() -> None:
     state = PartitionState(
         replicas=(0, 1),
         isr=(ReplicaRef(0, 2**53 - 1),),

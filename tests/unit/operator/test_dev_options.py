@@ -166,9 +166,7 @@ def configs(options: DevOptions) -> list[BrokerConfig]:
     return found
 
 
-def test_new_topics_get_three_replicas_unless_somebody_says_otherwise(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_new_topics_get_three_replicas_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     key = "STRANDLINE_DEFAULT_REPLICATION_FACTOR"
     monkeypatch.delenv(key, raising=False)
     # Brokers make it fewer where there are fewer of them, so that it stays right when the cluster grows.
@@ -179,7 +177,7 @@ def test_new_topics_get_three_replicas_unless_somebody_says_otherwise(
     assert configs(options_of(tmp_path, 3))[0].default_replication_factor == 2
 
 
-def test_the_first_member_of_a_group_reads_at_once_unless_somebody_says_otherwise(
+def test_the_initial_rebalance_delay_is_zero_by_default(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS"
@@ -201,12 +199,14 @@ def test_the_plaintext_listener_can_be_elsewhere(tmp_path: Path) -> None:
             choose_ports("127.0.0.1", 0, 1, ("127.0.0.1", port))
 
 
-def test_who_can_reach_a_host() -> None:
+def test_loopback_addresses_are_recognized() -> None:
     assert all(map(is_loopback, ("127.0.0.1", "localhost", "127.1.2.3", "::1")))
     assert not any(map(is_loopback, ("0.0.0.0", "::", "", "192.0.2.7", "2001:db8::1")))
 
 
-def test_what_strangers_can_reach_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unauthenticated_public_listeners_cause_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     warn_if_exposed(options_of(tmp_path, 1))
     assert capsys.readouterr().err == ""
     warn_if_exposed(options_of(tmp_path, 1, host="0.0.0.0", kafka_host="127.0.0.1"))
@@ -226,7 +226,7 @@ def test_brokers_are_put_into_racks_in_turn(tmp_path: Path) -> None:
     assert racks("west, east") == ["west", "east", "west"]
 
 
-def test_restarts_back_off_and_start_anew_after_a_stable_run() -> None:
+def test_the_restart_backoff_resets_after_a_stable_run() -> None:
     restarts = Restarts()
     assert [restarts.delay_s(0.1) for _ in range(8)] == [0, 0.5, 1, 2, 4, 8, 10, 10]
     assert restarts.delay_s(60) == 0

@@ -128,7 +128,7 @@ def test_a_rebalance_is_applied_to_the_cluster_here_and_goes_with_its_file(tmp_p
     play(tmp_path / "m", scenario)
 
 
-def test_a_file_that_goes_takes_its_topic_after_a_second_look(tmp_path: Path) -> None:
+def test_a_removed_file_prunes_its_topic_on_the_second_scan(tmp_path: Path) -> None:
     async def scenario(b: Bench) -> None:
         b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
         b.write("b.yaml", TOPIC_TEXT % ("clicks", 3))
@@ -187,7 +187,7 @@ def test_a_file_that_holds_nothing_now_deletes_nothing(tmp_path: Path, text: str
     play(tmp_path / "m", scenario)
 
 
-def test_a_folder_that_is_away_deletes_nothing(tmp_path: Path) -> None:
+def test_a_missing_directory_deletes_nothing(tmp_path: Path) -> None:
     async def scenario(b: Bench) -> None:
         b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
         await b.look()
@@ -198,7 +198,7 @@ def test_a_folder_that_is_away_deletes_nothing(tmp_path: Path) -> None:
     play(tmp_path / "m", scenario)
 
 
-def test_what_vanished_while_nobody_looked_is_reported_and_stays(tmp_path: Path) -> None:
+def test_a_file_removed_during_downtime_is_reported_and_its_topic_stays(tmp_path: Path) -> None:
     async def scenario(b: Bench) -> None:
         b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
         await b.look()

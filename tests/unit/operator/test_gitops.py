@@ -65,7 +65,7 @@ def test_argo_cd_sees_what_the_conditions_say(obj: dict[str, Any], status: str, 
     assert health(SCRIPT, obj) == (status, message)
 
 
-def test_a_failure_that_nobody_works_on_is_degraded() -> None:
+def test_a_failure_that_is_not_being_reconciled_is_degraded() -> None:
     obj = resource(OFFLINE)
     for condition in obj["status"]["conditions"]:
         if condition["type"] == "Reconciling":

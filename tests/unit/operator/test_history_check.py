@@ -11,7 +11,7 @@ from tests.harness.histories.two_controllers import check_history
 from strandline_broker.cluster.model import PartitionSet
 
 
-def test_the_check_finds_what_it_is_for() -> None:
+def test_the_check_detects_illegal_transitions() -> None:
     part = PartitionSet.from_object(
         {
             "metadata": {"name": "p", "uid": "u", "resourceVersion": "1"},

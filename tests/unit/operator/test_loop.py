@@ -255,7 +255,7 @@ def test_leaderships_return_a_while_after_a_restart() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_controller_that_was_held_up_judges_nobody_for_it() -> None:
+def test_a_stalled_controller_marks_no_broker_dead() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")
@@ -323,7 +323,7 @@ def test_two_controllers_at_once_make_one_topic() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_deleted_topic_is_erased_when_its_grace_period_is_over() -> None:
+def test_a_deleted_topic_is_purged_after_its_grace_period() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")
@@ -341,7 +341,7 @@ def test_a_deleted_topic_is_erased_when_its_grace_period_is_over() -> None:
     virtual_run.run(scenario())
 
 
-def test_what_belongs_to_a_cluster_has_no_owner_that_would_take_it_along() -> None:
+def test_cluster_state_objects_have_no_owner_references() -> None:
     # Kubernetes removes what a deleted object owns: partitions would not survive `deletionPolicy: Retain`.
     async def scenario() -> None:
         async with bench() as b:
@@ -407,7 +407,7 @@ def test_a_cluster_state_without_an_id_gets_the_one_that_was_shown() -> None:
     virtual_run.run(scenario())
 
 
-def test_surroundings_are_part_of_the_clusters_status() -> None:
+def test_bootstrap_and_listeners_are_part_of_the_cluster_status() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")
@@ -435,7 +435,7 @@ def test_surroundings_are_part_of_the_clusters_status() -> None:
     virtual_run.run(scenario())
 
 
-def test_who_is_present_is_asked_anew_when_other_brokers_leave() -> None:
+def test_presence_must_be_observed_again_when_other_brokers_leave() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.controller.view.wait_until(

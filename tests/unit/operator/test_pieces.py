@@ -35,7 +35,7 @@ def test_a_broker_is_down_when_its_lease_did_not_change_for_its_duration() -> No
     assert ids(tracker, 21.9) == [0]
 
 
-def test_no_verdict_without_a_list_that_was_asked_for_when_the_time_was_over() -> None:
+def test_no_broker_is_dead_without_a_list_requested_after_its_deadline() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
     tracker.list_started(9.8)
@@ -60,7 +60,7 @@ def test_a_list_that_shows_a_renewal_saves_a_broker_whose_watch_is_late() -> Non
     assert ids(tracker, 20.1) == []
 
 
-def test_when_no_lease_changes_the_store_is_asked_whether_it_stands_still() -> None:
+def test_the_store_is_probed_when_no_lease_changes() -> None:
     tracker = LivenessTracker()
     other = replace(RUNNING, broker_id=1)
     tracker.observe([RUNNING, other], 0.0)
@@ -71,7 +71,7 @@ def test_when_no_lease_changes_the_store_is_asked_whether_it_stands_still() -> N
     assert tracker.list_due_s(6.5) == 3.5
 
 
-def test_the_time_in_which_a_store_stood_still_counts_against_nobody() -> None:
+def test_a_store_stall_does_not_count_against_brokers() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
     tracker.list_started(3.5)
@@ -81,7 +81,7 @@ def test_the_time_in_which_a_store_stood_still_counts_against_nobody() -> None:
     assert ids(tracker, 19.5) == []
 
 
-def test_a_renewal_may_be_the_first_word_of_a_store_that_stood_still() -> None:
+def test_the_first_renewal_after_a_store_stall_extends_all_deadlines() -> None:
     tracker = LivenessTracker()
     other = replace(RUNNING, broker_id=1)
     tracker.observe([RUNNING, other], 0.0)
@@ -104,13 +104,13 @@ def test_a_store_that_is_always_slow_hides_no_dead_broker() -> None:
     assert now > 10.0
 
 
-def test_what_the_lease_says_about_time_is_never_read() -> None:
+def test_timestamps_in_a_lease_are_ignored() -> None:
     tracker = LivenessTracker()
     tracker.observe([replace(RUNNING, renew_time="1999-01-01T00:00:00.000000Z")], 0.0)
     assert ids(tracker, 5.0) == [0]
 
 
-def test_who_knows_which_life_ended_harms_no_successor() -> None:
+def test_a_reported_exit_does_not_affect_the_next_incarnation() -> None:
     tracker = LivenessTracker()
     tracker.process_ended(0, "a")  # before its Lease was seen
     tracker.observe([RUNNING], 0.0)
@@ -123,7 +123,7 @@ def test_who_knows_which_life_ended_harms_no_successor() -> None:
     assert ids(tracker, 1.0) == []
 
 
-def test_after_being_blind_a_full_duration_passes_before_a_verdict() -> None:
+def test_a_full_lease_duration_passes_after_a_deadline_reset() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
     tracker.reset_deadlines(9.0)
@@ -133,7 +133,7 @@ def test_after_being_blind_a_full_duration_passes_before_a_verdict() -> None:
     assert ids(tracker, 20.0) == [], "a verdict stands until the Lease changes"
 
 
-def test_time_in_which_nobody_looked_counts_against_nobody() -> None:
+def test_unobserved_time_does_not_count_against_brokers() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
     tracker.discount_gap(4.0, 9.0)
@@ -145,7 +145,7 @@ def test_time_in_which_nobody_looked_counts_against_nobody() -> None:
     assert ids(tracker, 89.0) == []
 
 
-def test_a_process_that_is_held_up_again_and_again_finds_out_who_is_dead() -> None:
+def test_a_repeatedly_stalled_controller_still_detects_dead_brokers() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
     now = 0.0
@@ -188,13 +188,13 @@ def test_a_former_incarnation_is_down_before_it_is_even_seen() -> None:
         ({"state": BrokerPhase.DRAINING}, [0]),
     ],
 )
-def test_who_may_lead(change: dict[str, Any], live: list[int]) -> None:
+def test_which_lease_states_count_as_live(change: dict[str, Any], live: list[int]) -> None:
     tracker = LivenessTracker()
     tracker.observe([replace(RUNNING, **change)], 0.0)
     assert ids(tracker, 0.0) == live
 
 
-def test_leaderships_return_when_all_was_calm_for_a_while() -> None:
+def test_leaderships_return_after_a_stable_period() -> None:
     balance = LeaderBalance()
     zero, one = BrokerIdentity(0, 1, "a"), BrokerIdentity(1, 1, "a")
     balance.observe([zero], {0, 1}, 0.0)
@@ -258,7 +258,7 @@ def test_stalled_wins_over_reconciling() -> None:
     assert both["Ready"]["reason"] == "InvalidConfig"
 
 
-def test_what_counts_as_a_flip() -> None:
+def test_which_status_changes_count_as_a_flip() -> None:
     ready = {
         "observedGeneration": 1,
         "offline": 0,

@@ -108,7 +108,7 @@ def test_brokers_that_leave_are_emptied_together_and_nothing_else_moves() -> Non
     assert again.remark == "0 moves: nothing is on brokers 3 and 4"
 
 
-def test_a_factor_above_the_remaining_brokers_is_refused_before_anything_moves() -> None:
+def test_a_factor_above_the_remaining_brokers_is_rejected_before_anything_moves() -> None:
     sets = [topic("orders", (0, 1, 2)), topic("users", (2,)), topic("__consumer_offsets", (1, 2, 0))]
     wish = Objective(brokers(0, 1), frozenset({2}), spread=False)
     found = plan(sets, wish)
@@ -122,7 +122,7 @@ def test_a_factor_above_the_remaining_brokers_is_refused_before_anything_moves()
     assert [(m.topic, m.after) for m in found.moves] == [("__consumer_offsets", (1, 0)), ("users", (0,))]
 
 
-def test_volumes_without_room_are_refused_with_what_is_missing() -> None:
+def test_volumes_without_room_are_rejected_with_what_is_missing() -> None:
     sets = [topic("orders", (2,), (2,), (2,))]
     sizes = replace(stored(sets, 2 * GIB), free={0: 3 * GIB, 1: GIB})
     found = plan(sets, Objective(brokers(0, 1), frozenset({2}), spread=False), sizes)
@@ -156,7 +156,7 @@ def test_a_plan_leaves_out_what_moves_already_and_deleted_topics() -> None:
     assert found.to_copy == 0, "where its records are"
 
 
-def test_what_does_not_fit_into_one_plan_comes_in_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_moves_beyond_the_plan_limit_come_in_the_next_plan(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planner, "MOVES_MAX", 7)
     sets = [topic("orders", *[(n % 2,) for n in range(60)])]
     wish, count = Objective(brokers(*range(4))), 0

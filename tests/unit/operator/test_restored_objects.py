@@ -103,13 +103,13 @@ def test_a_minimum_that_was_a_default_of_the_cluster_fits_a_topic_with_fewer_rep
     assert found.config["min.insync.replicas"] == declared.config["min.insync.replicas"] == "1"
 
 
-def test_of_a_definition_only_the_topic_is_made() -> None:
+def test_a_topic_manifest_is_restored_as_a_topic_object() -> None:
     found, (declared,) = made(topic(config={"cleanup.policy": "compact"}, definition_only=True))
     assert found == []
     assert (declared.topic_name, declared.partitions) == ("orders", 2)
 
 
-def test_a_configuration_that_no_topic_may_have_is_refused() -> None:
+def test_a_configuration_that_no_topic_may_have_is_rejected() -> None:
     with pytest.raises(ManifestError, match="orders"):
         made(topic(config={"cleanup.policy": "shrink"}, definition_only=True))
 

@@ -28,7 +28,7 @@ def test_rules(case: Case) -> None:
         validate(case.object())  # alone it is fine
 
 
-def test_every_rule_has_a_case_that_it_refuses() -> None:
+def test_every_rule_has_a_case_that_it_rejects() -> None:
     def rules(node: Any) -> list[dict[str, str]]:
         if isinstance(node, list):
             return [rule for item in node for rule in rules(item)]

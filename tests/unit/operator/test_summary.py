@@ -52,7 +52,7 @@ def test_the_columns_of_a_partition() -> None:
     ]
 
 
-def test_what_moves_and_what_has_no_topic_object() -> None:
+def test_reassignments_and_topics_without_an_object_are_listed() -> None:
     moving = partition_set(partition(0), start_reassignment(partition(0), [1]))
     hidden = replace(moving, topic_name="gone", deleting=True)
     internal = partition_set(partition(0), name="__consumer_offsets")
@@ -195,7 +195,7 @@ def test_topics_are_shown_in_the_columns_that_the_definition_declares() -> None:
     ]
 
 
-def test_the_live_table_hides_no_topic_that_needs_somebody() -> None:
+def test_the_live_table_never_hides_an_unhealthy_topic() -> None:
     def topic(name: str, ready: str) -> SimpleNamespace:
         condition = {
             "type": "Ready",

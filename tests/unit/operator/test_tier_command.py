@@ -140,6 +140,6 @@ def test_scrub_reports_and_deletes_nothing(bucket: Path) -> None:
         (("frobnicate",), "frobnicate"),
     ],
 )
-def test_wrong_usage_is_told(arguments: tuple[str, ...], message: str) -> None:
+def test_usage_errors_are_reported(arguments: tuple[str, ...], message: str) -> None:
     result = tier(*arguments)
     assert (result.exit_code, message in result.output) == (2, True), result.output

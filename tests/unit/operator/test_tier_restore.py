@@ -165,7 +165,7 @@ def test_running_it_again_changes_nothing(bucket: Path, data_dir: Path) -> None:
     assert {file: file.read_bytes() for file in bucket.rglob("*") if file.is_file()} == files
 
 
-def test_a_damaged_bucket_is_refused_before_anything_is_made(bucket: Path, data_dir: Path) -> None:
+def test_a_damaged_bucket_is_rejected_before_anything_is_made(bucket: Path, data_dir: Path) -> None:
     file = next(bucket.glob(f"{OLD}/topics/orders-*/0/manifests/*.manifest"))
     whole = file.read_bytes()
     file.write_bytes(whole[:-1])
@@ -177,7 +177,7 @@ def test_a_damaged_bucket_is_refused_before_anything_is_made(bucket: Path, data_
     assert restore(bucket, data_dir, "--leave-out", "orders").exit_code == 0
 
 
-def test_a_missing_segment_is_told_and_the_restore_goes_on_later(bucket: Path, data_dir: Path) -> None:
+def test_a_missing_segment_is_reported_and_the_restore_can_resume(bucket: Path, data_dir: Path) -> None:
     file = next(bucket.glob(f"{OLD}/topics/orders-*/0/00000000000000000020-*.seg"))
     whole = file.read_bytes()
     file.unlink()
@@ -195,7 +195,7 @@ def refused(bucket: Path, data_dir: Path, message: str, *arguments: str, source:
     assert (result.exit_code, message in result.output) == (1, True), result.output
 
 
-def test_a_cluster_that_is_not_empty_is_refused(bucket: Path, tmp_path: Path) -> None:
+def test_a_cluster_that_is_not_empty_is_rejected(bucket: Path, tmp_path: Path) -> None:
     topic = new_object(TOPIC, "mine", {"clusterRef": {"name": CLUSTER_NAME}})
     create(tmp_path / "a", TOPIC, topic)
     refused(bucket, tmp_path / "a", "is not empty: it has the topic mine")
@@ -215,7 +215,7 @@ def test_a_cluster_that_is_not_empty_is_refused(bucket: Path, tmp_path: Path) ->
     refused(bucket, tmp_path / "d", "has been started since")
 
 
-def test_another_source_or_the_cluster_itself_is_refused(bucket: Path, tmp_path: Path) -> None:
+def test_another_source_or_the_cluster_itself_is_rejected(bucket: Path, tmp_path: Path) -> None:
     assert restore(bucket, tmp_path / "a", "--topic", "orders").exit_code == 0
     refused(bucket, tmp_path / "a", "is not empty", source=uuid4())
     itself = ClusterState(cluster=CLUSTER_NAME, cluster_id=str(OLD)).to_object()
@@ -227,7 +227,7 @@ def test_another_source_or_the_cluster_itself_is_refused(bucket: Path, tmp_path:
     assert restore(bucket, tmp_path / "c").exit_code == 0
 
 
-def test_volumes_and_running_clusters_are_refused(bucket: Path, tmp_path: Path) -> None:
+def test_volumes_and_running_clusters_are_rejected(bucket: Path, tmp_path: Path) -> None:
     volume = tmp_path / "a" / "broker-1" / "data"
     volume.mkdir(parents=True)
     (volume / "meta.json").write_text("{}")
@@ -249,6 +249,6 @@ def test_volumes_and_running_clusters_are_refused(bucket: Path, tmp_path: Path) 
         (("restore", "--from", "dev"), "is not a valid UUID"),
     ],
 )
-def test_wrong_usage_is_told(arguments: tuple[str, ...], message: str) -> None:
+def test_usage_errors_are_reported(arguments: tuple[str, ...], message: str) -> None:
     result = CliRunner().invoke(main, ["tier", *arguments])
     assert (result.exit_code, message in result.output) == (2, True), result.output

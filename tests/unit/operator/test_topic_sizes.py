@@ -89,7 +89,7 @@ def test_a_topic_is_the_sum_of_its_leaders(
     assert combine(FORMER, answers, [topic(*leaders)]) == {A: found}
 
 
-def test_what_was_never_known_is_not_made_up_and_what_is_gone_is_forgotten() -> None:
+def test_unknown_sizes_are_omitted_and_deleted_topics_are_dropped() -> None:
     assert combine({}, {0: says(1, 10, 1)}, [topic(0, 1)]) == {}
     assert combine(FORMER, {0: {}}, []) == {}
 
@@ -179,7 +179,7 @@ def test_rounding_is_small_and_never_hides_what_is_unprotected(byte_count: int) 
         {"topics": [], "untiered": [{"topicId": str(A), "partitions": 1, "sizeBytes": "1"}]},
     ],
 )
-def test_what_is_no_answer_is_refused(document: Any) -> None:
+def test_an_invalid_response_is_rejected(document: Any) -> None:
     with pytest.raises(ValueError, match=r"."):
         parse_size_reports(document)
 
@@ -188,7 +188,7 @@ LOST = TierProblem(0, "Lost", 0, 500, "a/topics/t/0/0-1.seg and 3 more is gone")
 STUCK = TierProblem(1, "Stuck", 0, 700, "the local log begins at 700")
 
 
-def test_what_is_lost_is_in_the_status_of_its_topic_until_its_leader_says_otherwise() -> None:
+def test_lost_records_stay_in_the_status_until_the_leader_clears_them() -> None:
     said = {"partitions": 1, "storedBytes": 1, "unprotectedBytes": 1, "topicId": str(A)}
     row = dict(zip(("partition", "kind", "startOffset", "endOffset", "message"), LOST, strict=True))
     answers = {0: parse_size_reports({"topics": [{**said, "troubles": [row]}]}), 1: says(1, 1, 1)}

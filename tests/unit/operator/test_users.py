@@ -198,7 +198,7 @@ def test_a_user_gets_a_password_and_brokers_its_credentials(caplog: pytest.LogCa
     play(scenario)
 
 
-def test_whoever_deletes_a_user_removes_all_of_it() -> None:
+def test_deleting_a_user_removes_all_its_state() -> None:
     async def scenario(b: Bench) -> None:
         await b.declare("alice", authorization={"type": "simple", "acls": [ORDERS]})
         await b.declare("bob")
@@ -214,7 +214,7 @@ def test_whoever_deletes_a_user_removes_all_of_it() -> None:
     play(scenario)
 
 
-def test_a_password_can_be_changed_or_made_anew_where_it_is_kept() -> None:
+def test_a_password_can_be_changed_or_regenerated_in_its_secret() -> None:
     async def scenario(b: Bench) -> None:
         await b.declare("alice")
         await b.until_known(alice="alice")
@@ -243,7 +243,7 @@ def test_a_password_can_be_changed_or_made_anew_where_it_is_kept() -> None:
     play(scenario)
 
 
-def test_a_secret_of_somebody_else_is_neither_read_nor_written() -> None:
+def test_a_foreign_secret_is_neither_read_nor_written() -> None:
     async def scenario(b: Bench) -> None:
         theirs = {"kind": "Secret", "metadata": {"name": "alice"}, "data": {"password": "aHVudGVyMg=="}}
         await b.api.put(f"{SECRETS}/alice", theirs)
@@ -260,7 +260,7 @@ def test_a_secret_of_somebody_else_is_neither_read_nor_written() -> None:
     play(scenario)
 
 
-def test_of_two_users_with_one_name_the_oldest_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_older_of_two_users_with_one_name_wins(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(b: Bench) -> None:
         await b.declare("second", username="alice")
         await b.until_known(second="alice")
@@ -377,7 +377,7 @@ def test_access_rules_follow_the_user() -> None:
     play(scenario)
 
 
-def test_a_right_ends_before_anybody_looks_after_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acls_are_revoked_before_passwords_are_processed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(b: Bench) -> None:
         seen: list[tuple[bool, bool]] = []
         look = b.keeper._passwords.metadata_of
@@ -425,7 +425,7 @@ def test_quotas_follow_the_user() -> None:
     play(scenario)
 
 
-def test_what_one_user_lacks_holds_up_no_other() -> None:
+def test_a_problem_of_one_user_does_not_block_the_others() -> None:
     async def scenario(b: Bench) -> None:
         b.api.refusals[f"{SECRETS}"] = Denied(403, 'secrets "x" is forbidden: exceeded quota: few')
         await b.declare("alice")

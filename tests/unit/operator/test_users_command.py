@@ -74,7 +74,7 @@ def test_adding_changing_and_removing(tmp_path: Path, name: str) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == [name], "no temporary file is left"
 
 
-def test_the_password_is_asked_for_twice_and_not_shown(tmp_path: Path) -> None:
+def test_the_password_is_prompted_twice_and_not_echoed(tmp_path: Path) -> None:
     file = tmp_path / "users.yaml"
     added = users(file, "add", "alice", password="geheim")
     assert added.exit_code == 0
@@ -82,7 +82,7 @@ def test_the_password_is_asked_for_twice_and_not_shown(tmp_path: Path) -> None:
     assert read(file).find("alice", ScramMechanism.SHA_256).credential.verifies("geheim")
 
 
-def test_two_users_with_one_password_do_not_look_alike(tmp_path: Path) -> None:
+def test_equal_passwords_give_different_stored_keys(tmp_path: Path) -> None:
     file = tmp_path / "users.yaml"
     for name in ("alice", "bob"):
         users(file, "add", name, "--password-stdin", password="same")
@@ -101,7 +101,9 @@ def test_two_users_with_one_password_do_not_look_alike(tmp_path: Path) -> None:
         (("remove", "alice"), None, "there is no user 'alice'"),
     ],
 )
-def test_refusals(tmp_path: Path, arguments: tuple[str, ...], password: str | None, why: str) -> None:
+def test_invalid_commands_are_rejected_and_write_nothing(
+    tmp_path: Path, arguments: tuple[str, ...], password: str | None, why: str
+) -> None:
     refused = users(tmp_path / "users.yaml", *arguments, password=password)
     assert refused.exit_code != 0
     assert why in refused.output
@@ -109,7 +111,7 @@ def test_refusals(tmp_path: Path, arguments: tuple[str, ...], password: str | No
     assert not list(tmp_path.iterdir())
 
 
-def test_a_file_that_a_broker_would_refuse_is_not_made_worse(tmp_path: Path) -> None:
+def test_a_file_that_a_broker_would_reject_is_not_made_worse(tmp_path: Path) -> None:
     file = tmp_path / "users.yaml"
     for text in ("users: {alice: {password: *geheim}}", "users: {alice: {}}", "geheim: 1"):
         file.write_text(text)

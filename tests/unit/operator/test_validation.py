@@ -114,7 +114,7 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t["spec"].update(config={"min.insync.replicas": "0"}), "Value must be at least 1"),
     ],
 )  # fmt: skip
-def test_one_topic_alone_is_refused(change: Change, expected: str) -> None:
+def test_one_topic_alone_is_rejected(change: Change, expected: str) -> None:
     message = refusal(changed(TOPIC, change))
     assert expected in message
     assert len(message.splitlines()) == 1, "one mistake gives one problem"
@@ -129,7 +129,7 @@ def test_one_topic_alone_is_refused(change: Change, expected: str) -> None:
         (lambda t: t["spec"].update(topicName="other"), "spec.topicName: topicName is immutable"),
     ],
 )
-def test_one_topic_change_is_refused(change: Change, expected: str) -> None:
+def test_one_topic_change_is_rejected(change: Change, expected: str) -> None:
     assert expected in refusal(changed(TOPIC, change), TOPIC)
     validate(changed(TOPIC, change))  # alone it is fine
 
@@ -172,7 +172,7 @@ def test_a_good_topic_change_is_accepted(change: Change) -> None:
         ),
     ],
 )
-def test_one_cluster_change_is_refused(change: Change, expected: str) -> None:
+def test_one_cluster_change_is_rejected(change: Change, expected: str) -> None:
     assert expected in refusal(changed(CLUSTER, change), CLUSTER)
 
 
@@ -189,7 +189,7 @@ def test_a_good_cluster_change_is_accepted(change: Change) -> None:
     validate(changed(CLUSTER, change), CLUSTER)
 
 
-def test_two_listeners_of_one_name_are_refused() -> None:
+def test_two_listeners_of_one_name_are_rejected() -> None:
     both = changed(CLUSTER, lambda c: c["spec"]["listeners"][1].update(name="PLAIN"))
     assert "spec.listeners[1]: another item has the same name" in refusal(both)
 
@@ -202,11 +202,11 @@ def test_every_problem_is_reported_at_once() -> None:
 @pytest.mark.parametrize(
     "manifest", [None, [], "text", 5, {}, {"kind": "Topic"}, {"kind": ["Topic"], "metadata": 3}]
 )
-def test_what_is_no_object_is_refused_without_a_crash(manifest: Any) -> None:
+def test_a_non_object_is_rejected_without_a_crash(manifest: Any) -> None:
     assert refusal(manifest)
 
 
-def test_a_key_that_appears_twice_is_refused() -> None:
+def test_a_key_that_appears_twice_is_rejected() -> None:
     found = load_text("a: 1\nb: 2\na: 3\n", "topics.yaml")
     assert 'topics.yaml: line 3 has the key "a" a second time; the first is on line 1' in str(
         found.problems[0]
@@ -219,7 +219,7 @@ def test_other_peoples_objects_are_left_alone() -> None:
     assert found.foreign == ["f.yaml: ConfigMap (v1) is not a strandline.io object"]
 
 
-def test_a_folder_reports_good_and_bad_documents(tmp_path: Path) -> None:
+def test_a_directory_scan_reports_valid_and_invalid_documents(tmp_path: Path) -> None:
     good = "apiVersion: strandline.io/v1alpha1\nkind: Topic\nmetadata: {name: %s}\nspec: {clusterRef: {name: demo}}\n"
     (tmp_path / "a.yaml").write_text(good % "one" + "---\n" + good % "two")
     (tmp_path / "b.yaml").write_text(good % "one")
@@ -275,7 +275,7 @@ def test_only_names_that_kafka_takes_are_advised_as_topic_names(name: str, advic
     assert ("topicName" in message) == bool(advice)
 
 
-def test_what_is_no_manifest_is_left_alone_in_a_folder_and_refused_by_name(tmp_path: Path) -> None:
+def test_a_non_manifest_is_skipped_in_a_directory_and_rejected_if_named(tmp_path: Path) -> None:
     (tmp_path / "a.YAML").write_text(GOOD % "one")
     others = {
         "docker-compose.yml": "services:\n  kafka: {image: x}\n",
@@ -317,7 +317,7 @@ def test_links_are_followed_and_nothing_is_read_twice(tmp_path: Path) -> None:
     )
 
 
-def test_too_many_manifests_are_refused_before_one_is_read(
+def test_too_many_manifests_are_rejected_before_one_is_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert manifests.MAX_FILES >= 50_000

@@ -171,7 +171,7 @@ def test_the_only_broker_is_found_dead_as_soon() -> None:
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_late_watches_make_nobody_dead(brokers: int) -> None:
+def test_late_watches_mark_no_broker_dead(brokers: int) -> None:
     async def act(stage: Stage) -> None:
         stage.path.lag_s = 25.0
         await asyncio.sleep(90.0)
@@ -193,7 +193,7 @@ def test_late_watches_hide_no_dead_broker() -> None:
 
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("stands_s", [3.0, 6.0, 9.0, 9.9, 11.0, 15.0, 90.0])
-def test_a_store_that_stood_still_makes_nobody_dead(stands_s: float, brokers: int) -> None:
+def test_a_store_stall_marks_no_broker_dead(stands_s: float, brokers: int) -> None:
     async def act(stage: Stage) -> None:
         for _ in range(5):  # at various times after the last renewals
             await stage.stand_still(stands_s)
@@ -203,7 +203,7 @@ def test_a_store_that_stood_still_makes_nobody_dead(stands_s: float, brokers: in
     on_stage(brokers, act)
 
 
-def test_who_died_while_the_store_stood_still_is_found_out() -> None:
+def test_a_broker_that_died_during_a_store_stall_is_detected() -> None:
     async def act(stage: Stage) -> None:
         await stage.die(0)
         await stage.stand_still(30.0)

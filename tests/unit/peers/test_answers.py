@@ -37,7 +37,7 @@ def take(buffer: ResponseBuffer, size: int) -> memoryview:
     return buffer.view[4 : buffer.need]
 
 
-def test_it_grows_to_what_an_answer_needs_and_keeps_what_was_received() -> None:
+def test_the_buffer_grows_for_a_response_and_keeps_received_bytes() -> None:
     buffer = ResponseBuffer(LIMIT)
     assert buffer.capacity == SMALLEST_BYTES
     for size in (4, SMALLEST_BYTES - 4, SMALLEST_BYTES - 3, 300_000, LIMIT, 100):
@@ -48,7 +48,7 @@ def test_it_grows_to_what_an_answer_needs_and_keeps_what_was_received() -> None:
     assert buffer.view is again
 
 
-def test_it_shrinks_when_large_answers_no_longer_come() -> None:
+def test_the_buffer_shrinks_when_large_responses_stop() -> None:
     buffer = ResponseBuffer(LIMIT)
     take(buffer, 500_000)
     for _ in range(RESPONSES_TO_SHRINK - 1):
@@ -66,7 +66,7 @@ def test_it_shrinks_when_large_answers_no_longer_come() -> None:
     assert buffer.capacity == SMALLEST_BYTES
 
 
-def test_views_of_an_answer_outlive_its_buffer() -> None:
+def test_views_of_a_response_outlive_its_buffer() -> None:
     buffer = ResponseBuffer(LIMIT)
     body = take(buffer, 1000)
     take(buffer, 500_000)
@@ -74,7 +74,7 @@ def test_views_of_an_answer_outlive_its_buffer() -> None:
 
 
 @pytest.mark.parametrize("size", [-1, 0, 3, LIMIT + 1, 0x7FFFFFFF, -(1 << 31)])
-def test_lengths_that_nobody_should_send(size: int) -> None:
+def test_invalid_response_sizes_are_rejected(size: int) -> None:
     buffer = ResponseBuffer(2 * LIMIT)
     buffer.begin()
     with pytest.raises(DecodeError, match=f"invalid response size of {size} bytes"):
@@ -90,7 +90,7 @@ def test_the_smaller_limit_counts() -> None:
             buffer.received(4, limit)
 
 
-def test_bytes_behind_an_answer_are_refused() -> None:
+def test_bytes_after_a_response_are_rejected() -> None:
     buffer = ResponseBuffer(LIMIT)
     buffer.begin()
     with pytest.raises(DecodeError, match="2 unexpected bytes"):

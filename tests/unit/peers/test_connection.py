@@ -142,7 +142,7 @@ async def refused(task: asyncio.Task[memoryview], why: str, connection: SocketPe
     cuts=st.lists(st.integers(1, 70_000) | st.integers(1, 9), max_size=12),
     tags=st.sampled_from([b"\0", b"\x01\x05\x02ab"]),
 )
-def test_answers_in_any_pieces(bodies: list[int], cuts: list[int], tags: bytes) -> None:
+def test_responses_may_be_split_anywhere(bodies: list[int], cuts: list[int], tags: bytes) -> None:
     async def scenario() -> None:
         connection, stream = connected()
         for number, size in enumerate(bodies, 1):
@@ -216,7 +216,7 @@ def test_requests_go_out_as_the_stream_takes_them(step: int) -> None:
         (b"HTTP/1.1 400 Bad Request", "invalid response size of 1213486160 bytes"),
     ],
 )
-def test_answers_that_make_no_sense(data: bytes, why: str) -> None:
+def test_invalid_responses_close_the_connection(data: bytes, why: str) -> None:
     async def scenario() -> None:
         connection, stream = connected()
         task = await asking(connection)
@@ -229,7 +229,7 @@ def test_answers_that_make_no_sense(data: bytes, why: str) -> None:
     run(scenario())
 
 
-def test_an_answer_before_the_request_is_out_is_refused() -> None:
+def test_a_response_before_the_request_is_sent_is_rejected() -> None:
     async def scenario() -> None:
         connection, stream = connected()
         stream.room = 5
@@ -240,7 +240,7 @@ def test_an_answer_before_the_request_is_out_is_refused() -> None:
     run(scenario())
 
 
-def test_the_other_side_goes_away() -> None:
+def test_the_peer_disconnects() -> None:
     async def scenario() -> None:
         for part in (b"", response(1, b"abc")[:6]):
             connection, stream = connected()
@@ -263,7 +263,7 @@ def test_the_other_side_goes_away() -> None:
     run(scenario())
 
 
-def test_what_happens_while_nothing_is_asked() -> None:
+def test_an_idle_connection_handles_unexpected_events() -> None:
     async def scenario() -> None:
         for data, why in ((b"", "closed by the other side"), (b"hello", "received data without a request")):
             connection, stream = connected()
@@ -281,7 +281,7 @@ def test_what_happens_while_nothing_is_asked() -> None:
     run(scenario())
 
 
-def test_an_answer_that_does_not_come_in_time() -> None:
+def test_a_response_timeout_closes_the_connection() -> None:
     async def scenario() -> None:
         connection, stream = connected(request_timeout_s=0.01)
         task = await asking(connection)

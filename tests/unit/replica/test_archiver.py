@@ -142,7 +142,7 @@ def test_the_open_segment_goes_to_the_bucket_before_a_new_replica_begins() -> No
 
 
 @pytest.mark.usefixtures("small_segments")
-def test_new_replicas_do_not_need_a_bucket_that_is_away() -> None:
+def test_new_replicas_can_start_during_a_bucket_outage() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, tier = world.archive(partition)
@@ -233,7 +233,7 @@ def test_lost_records_are_named_and_not_waited_for(caplog: pytest.LogCaptureFixt
     run(test)
 
 
-def test_what_is_still_here_can_be_read_whatever_the_bucket_lost() -> None:
+def test_local_records_stay_readable_when_the_bucket_loses_objects() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, _ = world.archive(partition)
@@ -247,7 +247,7 @@ def test_what_is_still_here_can_be_read_whatever_the_bucket_lost() -> None:
     run(test)
 
 
-def test_a_scrub_finds_what_is_lost_before_anybody_reads_it() -> None:
+def test_a_scrub_detects_lost_objects_before_any_read() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, _ = world.archive(partition)
@@ -260,7 +260,7 @@ def test_a_scrub_finds_what_is_lost_before_anybody_reads_it() -> None:
     run(test)
 
 
-def test_what_a_successor_deleted_is_not_called_lost() -> None:
+def test_objects_that_a_successor_deleted_are_not_reported_as_lost() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, _ = world.archive(partition)
@@ -313,7 +313,7 @@ def test_deleting_begins_to_wait_before_the_manifest_is_loaded() -> None:
     run(test)
 
 
-def test_who_was_replaced_authorises_nothing_more() -> None:
+def test_a_deposed_leader_authorizes_no_more_deletions() -> None:
     async def test(world: World) -> None:
         partition, other = led(), successor()
         old, old_tier = world.archive(partition)
@@ -337,7 +337,7 @@ def test_who_was_replaced_authorises_nothing_more() -> None:
 
 
 @pytest.mark.parametrize("operation", ["put", "list", "get", "delete"])
-def test_a_bucket_that_is_away_is_asked_again_and_again(operation: str) -> None:
+def test_requests_are_retried_during_a_bucket_outage(operation: str) -> None:
     async def test(world: World) -> None:
         first, _ = world.archive(led())
         await settled(first)
@@ -361,7 +361,7 @@ def test_a_bucket_that_is_away_is_asked_again_and_again(operation: str) -> None:
     run(test)
 
 
-def test_who_resumed_an_epoch_reads_and_writes_nothing_but_the_claim() -> None:
+def test_a_resumed_leader_reads_but_writes_only_its_claim() -> None:
     async def test(world: World) -> None:
         first, _ = world.archive(led())
         await settled(first)
@@ -385,7 +385,7 @@ def renewal_of(tier: PartitionTier) -> Renewal | None:
     return tier.renewal
 
 
-def test_who_leads_on_in_an_epoch_asks_for_another_when_the_bucket_is_there() -> None:
+def test_a_resumed_leader_requests_a_new_epoch_once_the_bucket_is_reachable() -> None:
     async def test(world: World) -> None:
         world.store.plan = Always("list", "get")
         archiver, tier = world.archive(led(), may_write=False, wants_epoch=True)
@@ -415,7 +415,7 @@ def test_nothing_is_copied_where_the_topic_says_so() -> None:
     run(test)
 
 
-def test_a_closed_archiver_hears_nothing() -> None:
+def test_a_closed_archiver_ignores_events() -> None:
     async def test(world: World) -> None:
         partition = led()
         world.store.plan = Always("put")
@@ -540,7 +540,7 @@ def test_an_empty_bucket_is_claimed_and_written_before_records_are_taken(batches
 
 
 @pytest.mark.parametrize("operation", ["put", "list", "get", "head"])
-def test_it_takes_nothing_while_the_bucket_is_away(operation: str) -> None:
+def test_recovery_blocks_appends_during_a_bucket_outage(operation: str) -> None:
     async def test(world: World) -> None:
         end = await tiered(world)
         partition = recovering(led(10), 2)
@@ -581,7 +581,7 @@ def test_the_log_of_a_leader_that_was_deposed_meanwhile_is_not_replaced() -> Non
     run(test)
 
 
-def test_who_leads_after_one_that_died_before_it_had_recovered_does_the_same() -> None:
+def test_the_next_leader_repeats_an_interrupted_recovery() -> None:
     async def test(world: World) -> None:
         end = await tiered(world)
         first = recovering(led(10), 2)

@@ -82,7 +82,7 @@ def test_the_bytes_are_those_of_the_log() -> None:
     run(test())
 
 
-def test_batches_larger_than_what_is_asked_for_come_whole() -> None:
+def test_batches_larger_than_the_requested_size_are_returned_whole() -> None:
     async def test() -> None:
         partition = led(2, segment_bytes=100_000)
         append(partition, 2, 2, value_bytes=9_000)
@@ -96,7 +96,7 @@ def test_batches_larger_than_what_is_asked_for_come_whole() -> None:
     run(test())
 
 
-def test_who_reads_on_reads_each_byte_once() -> None:
+def test_a_sequential_reader_fetches_each_byte_once() -> None:
     async def test() -> None:
         partition = led(60, segment_bytes=4000)
         log = await in_bucket(partition, MemoryStore())
@@ -111,7 +111,7 @@ def test_who_reads_on_reads_each_byte_once() -> None:
     run(test())
 
 
-def test_pages_of_old_entries_are_looked_into() -> None:
+def test_lookups_search_pages_of_old_entries() -> None:
     async def test() -> None:
         store = MemoryStore()
         log = await in_bucket(led(60), store)
@@ -150,7 +150,7 @@ class _Changing(MemoryStore):
 
 
 @pytest.mark.parametrize("look_up", ["read", "time", "latest"])
-def test_who_reads_while_a_page_is_replaced_reads_by_the_manifest_that_follows(look_up: str) -> None:
+def test_a_read_uses_the_next_manifest_when_its_page_is_replaced(look_up: str) -> None:
     """Its entries are in the next manifest again, and the page is deleted behind that."""
 
     async def test() -> None:
@@ -220,7 +220,7 @@ def test_times_lead_to_offsets() -> None:
     run(test())
 
 
-def test_what_lies_below_the_log_start_has_no_time() -> None:
+def test_timestamp_lookups_ignore_records_below_the_log_start() -> None:
     async def test() -> None:
         log = await in_bucket(led(), MemoryStore())
         log.manifest = replace(log.manifest, log_start=16)
@@ -253,7 +253,7 @@ def test_a_new_replica_learns_epochs_and_producers() -> None:
     run(test())
 
 
-def test_what_is_damaged_or_gone_is_never_served() -> None:
+def test_corrupt_or_missing_objects_are_never_served() -> None:
     async def test() -> None:
         store = MemoryStore()
         log = await in_bucket(led(), store)
@@ -277,7 +277,7 @@ def test_what_is_damaged_or_gone_is_never_served() -> None:
     run(test())
 
 
-def test_a_bucket_that_is_away_is_no_damage() -> None:
+def test_a_bucket_outage_is_not_reported_as_corruption() -> None:
     async def test() -> None:
         store = FaultyStore(MemoryStore())
         log = BucketReader(store, MEMORY_BYTES).log_of(KEYS, await archived(led(), store))

@@ -74,7 +74,7 @@ def test_producers_hardly_feel_a_copy(requests: int, disk: float, ratio: float, 
     assert copied / 120 > disk / 20, "and it is not slow without need"
 
 
-def test_nobody_waits_on_an_idle_broker() -> None:
+def test_the_copy_rate_ramps_up_on_an_idle_broker() -> None:
     machine = Machine(2000 * MIB, requests=0)
     assert machine.pace.rate == FIRST_RATE
     machine.run(20, copying=True)
@@ -112,7 +112,7 @@ def test_without_a_measure_a_copy_begins_slowly() -> None:
     assert machine.pace.rate > 10 * MIN_RATE
 
 
-def test_producers_that_all_hang_do_not_look_like_none() -> None:
+def test_stalled_producers_are_not_mistaken_for_an_idle_broker() -> None:
     machine = Machine(200 * MIB)
     machine.run(30, copying=False)
     machine.run(5, copying=True)
@@ -151,7 +151,7 @@ def limits(
     return copying, throttle
 
 
-def test_only_who_is_behind_waits() -> None:
+def test_only_lagging_replicas_are_paced() -> None:
     by_broker = {1: Standing.LAGGING, 2: Standing.IN_SYNC, 3: Standing.AWAITED}
     copying, _ = limits(lambda _, broker: by_broker[broker])
     limit, partition = copying.leader, fake_partition()
@@ -232,7 +232,7 @@ def test_a_copy_is_faster_than_what_producers_write_to_it() -> None:
     assert copying.rate_of(led) is copying.rate_of(followed) is None, "nobody asks for more any longer"
 
 
-def test_how_a_replica_stands() -> None:
+def test_the_standing_of_a_replica() -> None:
     state = PartitionState(replicas=(1, 2, 3), isr=(ReplicaRef(1, 0),), leader=1)
     assert standing(state, 1, 1) is Standing.IN_SYNC
     assert standing(state, 1, 2) is Standing.LAGGING

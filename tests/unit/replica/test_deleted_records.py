@@ -54,7 +54,7 @@ def _partition() -> Partition:
 
 
 @pytest.mark.parametrize("policy", [set(), {"compact"}, {"compact", "delete"}])
-def test_only_compacted_topics_refuse_it(policy: set[str]) -> None:
+def test_only_compacted_topics_reject_it(policy: set[str]) -> None:
     partition = _partition()
     partition.log.config = LogConfig(cleanup_policy=frozenset(policy))
     for broker_id in (1, 2):
@@ -68,7 +68,7 @@ def test_only_compacted_topics_refuse_it(policy: set[str]) -> None:
         assert asyncio.run(deletion) == 0
 
 
-def test_followers_are_told_of_a_new_log_start_and_waited_for() -> None:
+def test_a_deletion_waits_until_followers_have_the_new_log_start() -> None:
     async def scenario() -> None:
         partition = _partition()
         for broker_id in (1, 2):

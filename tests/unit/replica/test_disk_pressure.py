@@ -60,7 +60,7 @@ def test_levels_follow_the_disk_with_hysteresis() -> None:
     ]  # fmt: skip
 
 
-def test_a_change_is_news_once() -> None:
+def test_a_level_change_is_reported_once() -> None:
     made = DiskPressure(85, 95)
     free = SIZE // 100
     assert not made.measured(20 * free, SIZE)
@@ -80,7 +80,7 @@ def test_marks_can_be_switched_off(throttle: int, refuse: int, level: Pressure) 
     assert pressure(100, throttle, refuse).level is level
 
 
-def test_nothing_is_known_before_the_first_look() -> None:
+def test_there_is_no_pressure_before_the_first_measurement() -> None:
     made = DiskPressure(85, 95)
     assert (made.level, made.used_ratio, made.pause_s(1 << 30, 0.0)) == (Pressure.FREE, 0.0, 0.0)
     assert made.rate is None
@@ -97,7 +97,7 @@ def test_room_ends_where_producers_are_slowed_down() -> None:
     assert unmarked.room_bytes == 50
 
 
-def test_what_is_left_would_last_for_the_horizon() -> None:
+def test_the_rate_spreads_the_free_space_over_the_horizon() -> None:
     made = pressure(85)
     assert made.rate == pytest.approx(0.10 * SIZE / HORIZON_S)
     fill(made, 90)
@@ -107,7 +107,7 @@ def test_what_is_left_would_last_for_the_horizon() -> None:
     assert pressure(90, 85, 100).rate == pytest.approx(0.10 * SIZE / HORIZON_S)
 
 
-def test_whoever_writes_less_than_the_rate_notices_nothing() -> None:
+def test_a_producer_below_the_rate_is_not_throttled() -> None:
     made = pressure(90)
     assert made.rate is not None
     step = int(made.rate / 10)
@@ -115,7 +115,7 @@ def test_whoever_writes_less_than_the_rate_notices_nothing() -> None:
     assert made.throttled == 0
 
 
-def test_whoever_writes_more_is_held_to_it() -> None:
+def test_a_producer_above_the_rate_is_limited_to_it() -> None:
     made = pressure(90)
     assert made.rate is not None
     request = int(made.rate / 2)
@@ -137,7 +137,7 @@ def test_pauses_and_debts_are_bounded() -> None:
     assert made.pause_s(0, 100.0 + MAX_DEBT_S) == 0
 
 
-def test_who_is_refused_pauses_and_pays_for_nothing() -> None:
+def test_a_rejected_producer_is_paused_but_incurs_no_debt() -> None:
     made = pressure(96)
     assert made.pause_s(1 << 40, 100.0) == MAX_PAUSE_S
     fill(made, 90)

@@ -41,7 +41,7 @@ def scenario(
     virtual_run.run(main())
 
 
-def test_it_copies_from_the_end_of_its_log_and_says_who_it_is() -> None:
+def test_a_follower_fetches_from_its_log_end_with_its_replica_id_and_epoch() -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         first = await bench.leader.asked(1)
@@ -58,7 +58,7 @@ def test_it_copies_from_the_end_of_its_log_and_says_who_it_is() -> None:
     scenario(test)
 
 
-def test_with_fsync_it_asks_again_only_when_everything_is_durable() -> None:
+def test_with_fsync_the_next_fetch_waits_until_the_log_is_synced() -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -125,7 +125,7 @@ def test_a_log_that_the_leader_no_longer_has_is_started_over() -> None:
 @pytest.mark.parametrize(
     "code", [ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.UNKNOWN_LEADER_EPOCH, ErrorCode.CORRUPT_MESSAGE]
 )
-def test_after_an_error_it_drops_the_partition_and_asks_again(code: ErrorCode) -> None:
+def test_a_partition_is_dropped_after_an_error_and_then_retried(code: ErrorCode) -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -140,7 +140,7 @@ def test_after_an_error_it_drops_the_partition_and_asks_again(code: ErrorCode) -
     scenario(test)
 
 
-def test_an_answer_to_an_earlier_role_is_ignored() -> None:
+def test_a_response_for_an_earlier_role_is_ignored() -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -155,7 +155,7 @@ def test_an_answer_to_an_earlier_role_is_ignored() -> None:
 @pytest.mark.parametrize(
     "code", [ErrorCode.FETCH_SESSION_ID_NOT_FOUND, ErrorCode.INVALID_FETCH_SESSION_EPOCH]
 )
-def test_a_lost_session_begins_anew_on_the_same_connection(code: ErrorCode) -> None:
+def test_a_lost_session_restarts_on_the_same_connection(code: ErrorCode) -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         await bench.leader.asked(1)

@@ -129,7 +129,7 @@ def broker_that_lost_its_replica() -> Broker:
         "as old",
     ],
 )
-def test_what_has_to_be_seen_before_a_copy_goes(state: PartitionState, *, may: bool) -> None:
+def test_the_conditions_for_deleting_a_former_copy(state: PartitionState, *, may: bool) -> None:
     assert may_delete(state, 0, log_epoch=5) is may
 
 
@@ -146,7 +146,7 @@ def test_a_copy_goes_when_others_hold_all_of_it() -> None:
     assert KEY in broker.former
 
 
-def test_what_an_older_version_left_goes_too() -> None:
+def test_copies_left_by_an_older_version_are_deleted_too() -> None:
     broker = Broker()
     broker.see(HERE)
     broker.write()
@@ -182,7 +182,7 @@ def test_nothing_goes_that_cannot_be_noted(monkeypatch: pytest.MonkeyPatch) -> N
     assert not broker.has_copy, "it is tried again"
 
 
-def test_there_is_a_bound_beyond_which_copies_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copies_beyond_the_tracking_limit_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("strandline_broker.replica.former_copies.MAX_ENTRIES", 0)
     broker = broker_that_lost_its_replica()
     assert broker.has_copy
@@ -190,7 +190,7 @@ def test_there_is_a_bound_beyond_which_copies_stay(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_partition_that_comes_back_begins_anew(*, restarts: bool) -> None:
+def test_a_partition_that_returns_starts_with_a_new_log(*, restarts: bool) -> None:
     broker = broker_that_lost_its_replica()
     if restarts:
         broker.start()
@@ -223,7 +223,7 @@ def test_an_empty_log_does_not_lead_by_a_state_from_a_backup(*, restarts: bool) 
     assert broker.replicas.partition("t", 0).is_leader, "it was out of the ISR, and came in by copying"
 
 
-def test_notes_survive_and_damage_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_notes_round_trip_and_corruption_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     notes = {(UUID(int=1), 0): 5, (UUID(int=1), 7): 6, (UUID(int=2), 0): 0}
     assert decode(encode(notes)) == notes
     for damaged in (b"", b"{}", b"[]", b'{"version": 2}', b'{"version": 1, "topics": {"x": {"0": 1}}}'):

@@ -140,7 +140,7 @@ def scenario(test: Callable[[Bench], Coroutine[Any, Any, None]]) -> None:
     virtual_run.run(main())
 
 
-def test_who_has_caught_up_joins_and_was_on_disk_before() -> None:
+def test_a_caught_up_follower_joins_after_the_attempt_is_on_disk() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
         bench.fetched(2)
@@ -158,7 +158,7 @@ def test_who_has_caught_up_joins_and_was_on_disk_before() -> None:
     scenario(test)
 
 
-def test_who_lags_leaves() -> None:
+def test_a_lagging_follower_leaves_the_isr() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), (2, 1)))
         bench.fetched(1)
@@ -171,7 +171,7 @@ def test_who_lags_leaves() -> None:
     scenario(test)
 
 
-def test_a_lost_answer_leaves_the_attempt_counting_even_when_the_retry_is_refused() -> None:
+def test_an_attempt_with_a_lost_response_counts_even_if_its_retry_is_rejected() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
         bench.fetched(2)
@@ -187,7 +187,7 @@ def test_a_lost_answer_leaves_the_attempt_counting_even_when_the_retry_is_refuse
     scenario(test)
 
 
-def test_a_lost_answer_is_not_forgotten_over_that_of_another_change() -> None:
+def test_a_lost_response_is_remembered_across_another_change() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2, 3)))
         bench.fetched(2)
@@ -225,7 +225,7 @@ def test_a_lost_write_is_sent_again() -> None:
     scenario(test)
 
 
-def test_a_disk_or_store_that_fails_is_not_asked_with_every_fetch() -> None:
+def test_a_failing_disk_or_store_is_not_retried_on_every_fetch() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
         bench.fetched(2)
@@ -257,7 +257,7 @@ async def overtake_a_join(bench: Bench, epoch_path: str) -> None:
     )  # fmt: skip
 
 
-def test_a_refused_change_is_given_up() -> None:
+def test_a_rejected_change_is_given_up() -> None:
     async def test(bench: Bench) -> None:
         await overtake_a_join(bench, "/spec/partitions/0/partitionEpoch")
         assert await bench.keeper._round()
@@ -267,7 +267,7 @@ def test_a_refused_change_is_given_up() -> None:
     scenario(test)
 
 
-def test_a_refused_change_is_decided_again_when_something_else_changes() -> None:
+def test_a_rejected_change_is_decided_again_when_something_else_changes() -> None:
     async def test(bench: Bench) -> None:
         await overtake_a_join(bench, "/spec/topicEpoch")
         bench.keeper._lag_max_s = lambda: 3600.0
@@ -331,7 +331,7 @@ def test_stepping_down_needs_no_record_on_a_disk_that_fails() -> None:
     scenario(test)
 
 
-def test_what_cannot_be_opened_is_given_up_only_if_another_member_could_lead() -> None:
+def test_an_unopened_partition_is_given_up_only_if_another_member_can_lead() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), replicas=(0, 1)))
         bench.partition.resign(-1, 1)
@@ -354,7 +354,7 @@ def test_what_cannot_be_opened_is_given_up_only_if_another_member_could_lead() -
 # -- recoveries --
 
 
-def test_the_store_is_told_what_has_recovered_and_not_before() -> None:
+def test_the_recovering_flag_is_cleared_only_after_recovery() -> None:
     async def test(bench: Bench) -> None:
         bench.recovery = Recovery.LOG
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
@@ -374,7 +374,7 @@ def test_the_store_is_told_what_has_recovered_and_not_before() -> None:
     scenario(test)
 
 
-def test_it_is_not_told_while_somebody_in_sync_lacks_what_was_recovered() -> None:
+def test_the_flag_stays_while_an_isr_member_lacks_recovered_records() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
         assert await bench.keeper._round()
@@ -387,7 +387,7 @@ def test_it_is_not_told_while_somebody_in_sync_lacks_what_was_recovered() -> Non
     scenario(test)
 
 
-def test_it_is_not_told_while_somebody_is_eligible_who_left_without_what_was_recovered() -> None:
+def test_the_flag_stays_while_an_elr_member_lacks_recovered_records() -> None:
     async def test(bench: Bench) -> None:
         bench.recovery = Recovery.OFFSETS
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
@@ -416,7 +416,7 @@ def test_it_is_not_told_while_somebody_is_eligible_who_left_without_what_was_rec
     scenario(test)
 
 
-def test_a_recovery_of_unknown_outcome_is_told_again() -> None:
+def test_a_recovery_write_of_unknown_outcome_is_repeated() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
         bench.fetched(1)
@@ -433,7 +433,7 @@ def renewal_of(tier: PartitionTier) -> Renewal | None:
     return tier.renewal
 
 
-def test_the_store_is_asked_for_the_epoch_that_a_leader_needs_unless_another_one_leads() -> None:
+def test_a_leader_requests_a_new_epoch_unless_another_broker_leads() -> None:
     async def test(bench: Bench) -> None:
         await bench.begin(state_of((0, 1), (1, 1)))
         tier = bench.partition.start_tiering()

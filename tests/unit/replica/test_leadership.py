@@ -55,7 +55,7 @@ def test_an_attempted_member_counts_until_it_is_known_that_it_is_none() -> None:
     assert leadership.committed_end(20) == 20, "another change took the epoch: the attempt can never hold"
 
 
-def test_a_refused_attempt_counts_no_longer() -> None:
+def test_a_rejected_attempt_counts_no_longer() -> None:
     state = state_of((0, 1), (1, 1), replicas=ALL)
     leadership = _leadership(state)
     leadership.fetched(1, 1, 20, 0, 20, now=1.0)
@@ -65,7 +65,7 @@ def test_a_refused_attempt_counts_no_longer() -> None:
     assert leadership.committed_end(20) == 20
 
 
-def test_an_attempt_to_shrink_takes_nobody_out_before_it_is_confirmed() -> None:
+def test_a_shrink_takes_effect_only_when_it_is_confirmed() -> None:
     state = state_of((0, 1), (1, 1), (2, 1))
     leadership = _leadership(state)
     leadership.fetched(1, 1, 20, 0, 20, now=1.0)
@@ -97,7 +97,7 @@ def test_below_the_minimum_nothing_is_committed() -> None:
     assert frozen == [False, True, True], "an attempted member is no member yet"
 
 
-def test_who_joins_has_the_high_watermark_and_the_start_of_the_epoch() -> None:
+def test_joining_requires_the_high_watermark_and_the_epoch_start_offset() -> None:
     leadership = _leadership(state_of((0, 1), (1, 1), replicas=ALL), epoch_start=10)
     for log_end, high_watermark, joins in ((9, 5, False), (10, 5, True), (10, 11, False), (11, 11, True)):
         leadership.fetched(2, 1, log_end, 0, 20, now=1.0)
@@ -105,7 +105,7 @@ def test_who_joins_has_the_high_watermark_and_the_start_of_the_epoch() -> None:
         assert found == ([2] if joins else []), (log_end, high_watermark)
 
 
-def test_who_joins_fetched_with_the_generation_in_its_lease_and_not_long_ago() -> None:
+def test_joining_requires_a_recent_fetch_with_the_current_generation() -> None:
     leadership = _leadership(state_of((0, 1), (1, 1), replicas=ALL))
     leadership.fetched(2, 9, 20, 0, 20, now=1.0)
     assert leadership.joiners(LIVE, 10, now=1.0) == []
@@ -163,7 +163,7 @@ def test_a_silent_member_that_has_everything_does_not_lag() -> None:
     assert leadership.lagging(20, 0, now=1000.0, lag_max_s=10.0) == []
 
 
-def test_a_member_that_was_never_heard_of_lags_after_the_time_since_the_epoch_began() -> None:
+def test_the_lag_of_a_member_that_never_fetched_counts_from_the_epoch_start() -> None:
     leadership = _leadership(state_of((0, 1), (1, 1)))
     assert leadership.lagging(20, 0, now=10.0, lag_max_s=10.0) == []
     assert leadership.lagging(20, 0, now=10.1, lag_max_s=10.0) == [1]

@@ -87,7 +87,7 @@ async def _with_records(manager: ReplicaManager, synced: int, unsynced: int) -> 
         (FlushMode.FSYNC, LED, 2, True),
     ],
 )
-def test_a_log_is_taken_back_unless_others_count_on_what_is_cut(
+def test_a_failed_log_is_reopened_unless_it_lost_acknowledged_records(
     tmp_path: Path, flush: FlushMode, state: PartitionState, unsynced: int, *, kept: bool
 ) -> None:
     async def main() -> None:
@@ -121,7 +121,7 @@ def test_a_synced_log_that_ends_lower_when_it_is_reopened_counts_as_lost(tmp_pat
     asyncio.run(main())
 
 
-def test_what_was_vouched_for_is_remembered_over_attempts_that_fail(tmp_path: Path) -> None:
+def test_the_acknowledged_offset_is_remembered_across_failed_reopens(tmp_path: Path) -> None:
     async def main() -> None:
         disk = FailingDisk(tmp_path)
         manager = _manager(disk, FlushMode.FSYNC, FOLLOWED)
@@ -200,7 +200,7 @@ def test_a_stop_records_what_was_not_yet_recorded(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_who_stops_before_it_stepped_down_must_not_be_resumed(tmp_path: Path) -> None:
+def test_a_leader_that_stops_before_stepping_down_cannot_resume(tmp_path: Path) -> None:
     async def main() -> None:
         manager = _manager(FailingDisk(tmp_path), FlushMode.FSYNC, LED)
         partition = await _with_records(manager, 3, 2)

@@ -47,7 +47,7 @@ def _partition(disk: SimDisk | None = None) -> Partition:
         (NEW_LEADER_MS, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
     ],
 )
-def test_a_gap_is_named_only_by_a_leader_of_some_standing(after_ms: int, code: ErrorCode) -> None:
+def test_a_new_leader_does_not_report_a_gap_as_out_of_order(after_ms: int, code: ErrorCode) -> None:
     partition = _partition()
     with pytest.raises(KafkaError) as refused:
         _stage(partition, 0, NOW_MS)
@@ -81,7 +81,7 @@ def _gap_is(code: ErrorCode, partition: Partition, now_ms: int) -> bool:
     return refused.value.code is code
 
 
-def test_who_refuses_for_want_of_replicas_excuses_the_gaps_that_follow() -> None:
+def test_gaps_after_not_enough_replicas_are_retriable() -> None:
     partition = _partition()
     alone, pair = state_of((0, 1), replicas=(0, 1)), state_of((0, 1), (1, 1), partition_epoch=1)
     partition.lead(ReplicaRef(0, 1), alone, 1, 0.0)
@@ -94,7 +94,7 @@ def test_who_refuses_for_want_of_replicas_excuses_the_gaps_that_follow() -> None
     assert _gap_is(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, partition, LATER_MS + 2 * NEW_LEADER_MS)
 
 
-def test_who_refuses_for_want_of_disk_space_excuses_the_gaps_that_follow() -> None:
+def test_gaps_after_a_full_disk_are_retriable() -> None:
     disk = SimDisk()
     partition = _partition(disk)
     lead_alone(partition, 1)
@@ -110,7 +110,7 @@ def test_who_refuses_for_want_of_disk_space_excuses_the_gaps_that_follow() -> No
     assert _gap_is(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, partition, LATER_MS + NEW_LEADER_MS)
 
 
-def test_other_refusals_stay_what_they_are() -> None:
+def test_other_errors_are_unchanged() -> None:
     partition = _partition()
     lead_alone(partition, 1)
     with pytest.raises(KafkaError) as refused:
@@ -118,7 +118,7 @@ def test_other_refusals_stay_what_they_are() -> None:
     assert refused.value.code is ErrorCode.INVALID_RECORD
 
 
-def test_a_gap_behind_a_batch_that_was_not_looked_at_is_excused() -> None:
+def test_a_gap_after_an_unvalidated_batch_is_retriable() -> None:
     partition = _partition()
     lead_alone(partition, 1)
     _stage(partition, 0, NOW_MS)

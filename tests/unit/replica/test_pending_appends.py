@@ -47,7 +47,7 @@ def test_all_fail_at_once_each_with_its_row() -> None:
     assert one.left_behind == all_in_sync.left_behind == [0], "nobody is told who could be told again"
 
 
-def test_only_the_impatient_are_told_of_an_isr_below_its_minimum() -> None:
+def test_only_appends_that_opted_in_fail_below_the_minimum_isr() -> None:
     pending = PendingAppends()
     hasty, patient, synced = (
         Waiter(pending),
@@ -65,7 +65,7 @@ def test_only_the_impatient_are_told_of_an_isr_below_its_minimum() -> None:
     assert [offset for _, _, offset in pending.until_synced] == [4]
 
 
-def test_who_waited_too_long_is_forgotten_in_both_queues_and_not_told() -> None:
+def test_a_timed_out_waiter_leaves_both_queues_without_a_callback() -> None:
     pending = PendingAppends()
     late, other = Waiter(pending), Waiter(pending)
     rows = [late.waits(3), late.waits(9)]

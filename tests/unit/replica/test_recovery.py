@@ -52,7 +52,7 @@ def refused(partition: Partition) -> ErrorCode:
         (True, False, False, True, Recovery.NONE),
     ],
 )
-def test_what_is_to_be_done(
+def test_the_required_kind_of_recovery(
     recovering: bool, has_bucket: bool, is_tiered: bool, has_group_offsets: bool, expected: Recovery
 ) -> None:
     state = state_of((0, 1), recovering=recovering)
@@ -78,7 +78,7 @@ def test_a_leader_that_has_to_recover_its_log_serves_and_takes_nothing() -> None
     assert partition.log.end_offset == end + PER_BATCH
 
 
-def test_its_high_watermark_stands_still_until_then() -> None:
+def test_the_high_watermark_is_frozen_during_log_recovery() -> None:
     partition = led(5)
     partition.high_watermark = 6
     lead(partition, Recovery.LOG)
@@ -90,7 +90,7 @@ def test_its_high_watermark_stands_still_until_then() -> None:
 
 
 @pytest.mark.parametrize("recovery", [Recovery.NONE, Recovery.OFFSETS])
-def test_a_leader_that_has_not_takes_records_at_once(recovery: Recovery) -> None:
+def test_a_leader_without_log_recovery_accepts_records_immediately(recovery: Recovery) -> None:
     partition = led(5)
     lead(partition, recovery)
     partition.check_leader(2)
@@ -116,7 +116,7 @@ def test_within_an_epoch_a_recovery_only_ends() -> None:
     assert told == ["recovered"]
 
 
-def test_the_store_may_be_told_when_everybody_in_sync_has_what_was_recovered() -> None:
+def test_recovery_may_be_reported_once_the_isr_has_the_recovered_records() -> None:
     partition = led(5)
     lead(partition, Recovery.LOG, 0, 1)
     assert not may_tell(partition)
@@ -131,7 +131,7 @@ def test_the_store_may_be_told_when_everybody_in_sync_has_what_was_recovered() -
     assert not may_tell(partition), "it knows"
 
 
-def test_the_store_is_not_told_while_others_may_lead_who_were_in_sync_once() -> None:
+def test_recovery_is_not_reported_while_the_elr_has_members() -> None:
     partition = led(5)
     told: list[int] = []
     partition._on_store_update = lambda: told.append(partition.high_watermark)

@@ -25,7 +25,7 @@ def _joiners(leadership: Leadership) -> list[int]:
     return [progress.broker_id for progress in leadership.joiners(LIVE, 5, now=2.0)]
 
 
-def test_one_that_was_taken_out_is_not_taken_back_before_it_fetches() -> None:
+def test_a_removed_follower_does_not_rejoin_before_it_fetches() -> None:
     leadership = _leadership()
     leadership.confirm(state_of((0, 1), (1, 1), partition_epoch=1, replicas=(0, 1, 2)), 2)
     assert _joiners(leadership) == []
@@ -35,7 +35,7 @@ def test_one_that_was_taken_out_is_not_taken_back_before_it_fetches() -> None:
     assert _joiners(leadership) == [2]
 
 
-def test_what_it_had_is_remembered_for_the_low_watermark() -> None:
+def test_a_removed_follower_still_counts_for_the_low_watermark() -> None:
     leadership = _leadership()
     leadership.fetched(2, 1, 5, 3, 5, now=1.0)
     leadership.confirm(state_of((0, 1), (1, 1), partition_epoch=1, replicas=(0, 1, 2)), 2)
@@ -44,14 +44,14 @@ def test_what_it_had_is_remembered_for_the_low_watermark() -> None:
     assert leadership.low_watermark(4, LIVE) == 3
 
 
-def test_one_that_catches_up_for_the_first_time_joins_at_once() -> None:
+def test_a_follower_that_first_catches_up_joins_immediately() -> None:
     leadership = Leadership(ReplicaRef(0, 1), state_of((0, 1), (1, 1), replicas=(0, 1, 2)), 2, 0, now=0.0)
     assert _joiners(leadership) == []
     leadership.fetched(2, 1, 5, 0, 5, now=1.0)
     assert _joiners(leadership) == [2]
 
 
-def test_one_that_is_taken_out_as_often_as_it_is_taken_in_waits_longer_each_time() -> None:
+def test_the_rejoin_backoff_doubles_for_a_flapping_follower() -> None:
     leadership = _leadership()
     epoch = 0
     start_rejoin_backoff: list[float] = []
@@ -72,7 +72,7 @@ def test_one_that_is_taken_out_as_often_as_it_is_taken_in_waits_longer_each_time
     assert waits == [1.0, 2.0, 4.0, REJOIN_MAX_S, REJOIN_MAX_S, REJOIN_MAX_S]
 
 
-def test_one_that_stayed_in_for_long_is_taken_back_at_once() -> None:
+def test_the_rejoin_backoff_resets_after_a_long_stay_in_the_isr() -> None:
     leadership = _leadership()
     for epoch, isr in enumerate((((0, 1), (1, 1)), ALL), 1):
         leadership.confirm(state_of(*isr, partition_epoch=epoch, replicas=(0, 1, 2)), 2)

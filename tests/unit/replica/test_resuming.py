@@ -113,7 +113,7 @@ async def _resumed(attempts: list[PartitionState]) -> Partition:
     ],
     ids=["nobody else may be in sync", "one may", "one never was", "one was, in an earlier epoch"],
 )
-def test_the_high_watermark_waits_for_attempts_of_the_life_before(
+def test_the_high_watermark_waits_for_attempts_from_before_the_restart(
     attempts: list[PartitionState], high_watermark: int
 ) -> None:
     partition = asyncio.run(_resumed(attempts))

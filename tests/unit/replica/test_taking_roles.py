@@ -126,7 +126,7 @@ def test_a_stream_of_new_topics_keeps_no_partition_from_being_led() -> None:
     assert all(broker.is_led(f"t{count}") for count in range(1, 10))
 
 
-def test_only_the_partition_that_changed_gets_another_look() -> None:
+def test_only_the_changed_partition_is_reexamined() -> None:
     broker = Broker()
     broker.set("t", LED, LED, FOLLOWED)
     asyncio.run(broker.replicas.reconcile())
@@ -228,7 +228,7 @@ def test_a_broker_that_retired_takes_no_role_until_its_round_is_over() -> None:
     asyncio.run(main())
 
 
-def test_a_broker_that_hears_late_of_its_retirement_gives_its_roles_back() -> None:
+def test_a_broker_that_learns_late_of_its_retirement_drops_its_roles() -> None:
     async def main() -> None:
         broker = Broker()
         broker.set("t", LED)

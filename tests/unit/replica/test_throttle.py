@@ -45,7 +45,7 @@ def test_without_a_limit_nothing_waits() -> None:
     assert _time_for(_bucket(None), 1000 * MIB, MIB) == 0
 
 
-def test_what_is_not_used_is_kept_for_a_moment_only() -> None:
+def test_unused_rate_accumulates_only_briefly() -> None:
     bucket = _bucket(1000)
     assert bucket.wait_s(3600.0) == 0
     bucket.spend(1000, 3600.0)

@@ -107,7 +107,7 @@ def test_without_its_manifest_a_leader_says_try_again() -> None:
     run(test)
 
 
-def test_as_long_as_everything_is_here_the_bucket_is_not_asked() -> None:
+def test_the_bucket_is_not_read_while_the_whole_log_is_local() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         partition.raise_log_start(LOCAL_START)
         lead_alone(partition, 2)
@@ -139,7 +139,7 @@ def test_the_highest_timestamp_of_both_tiers() -> None:
     run(test)
 
 
-def test_what_is_deleted_here_during_a_look_up_is_looked_for_in_the_bucket() -> None:
+def test_a_lookup_falls_back_to_the_bucket_after_a_local_deletion() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         def local_retention() -> None:
             partition.log.advance_start(8)
@@ -152,7 +152,7 @@ def test_what_is_deleted_here_during_a_look_up_is_looked_for_in_the_bucket() -> 
     run(test)
 
 
-def test_a_bucket_that_is_away_is_an_error_that_clients_retry() -> None:
+def test_a_bucket_outage_returns_a_retriable_error() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         remote.away = True
         for ask in (partition.offset_for_timestamp(0, COUNT), partition.max_timestamp(COUNT)):
@@ -182,7 +182,7 @@ def test_deleted_records_are_gone_when_the_bucket_says_so() -> None:
     run(test)
 
 
-def test_only_who_loaded_the_manifest_may_authorise_and_only_below_its_end() -> None:
+def test_deletions_are_authorized_only_below_the_end_of_a_loaded_manifest() -> None:
     partition, _ = led()
     assert partition.tier is not None
     with pytest.raises(AssertionError):
@@ -230,12 +230,14 @@ def followed() -> PartitionTier:
         (110, 1, True, False),
     ],
 )
-def test_who_begins_behind_the_bucket(fetch_offset: int, epoch: int, *, is_added: bool, moves: bool) -> None:
+def test_which_followers_restart_at_the_bucket_end(
+    fetch_offset: int, epoch: int, *, is_added: bool, moves: bool
+) -> None:
     """New replicas always do; one that returns does if it lacks more than it keeps."""
     assert followed().has_moved(fetch_offset, epoch, is_added=is_added) is moves
 
 
-def test_who_begins_anew_waits_until_it_is_worked_out_where() -> None:
+def test_a_restarting_follower_waits_until_its_start_is_computed() -> None:
     tier = followed()
     ready: list[bool] = []
     tier.on_new_replica = lambda: bool(ready)

@@ -56,7 +56,7 @@ def with_news(row: Row, news: TierUpdate) -> Row:
     return (*row, news)
 
 
-def test_it_learns_what_it_may_delete_and_where_the_log_begins() -> None:
+def test_a_follower_learns_the_uploaded_range_and_the_log_start() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -88,7 +88,7 @@ def test_a_delayed_response_does_not_make_records_look_younger() -> None:
     scenario(test)
 
 
-def test_what_another_epoch_authorised_is_not_taken() -> None:
+def test_a_tier_update_from_another_epoch_is_ignored() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -100,7 +100,7 @@ def test_what_another_epoch_authorised_is_not_taken() -> None:
     scenario(test)
 
 
-def test_it_begins_behind_the_bucket_and_knows_what_came_before() -> None:
+def test_a_follower_restarts_at_the_bucket_end_with_epochs_and_producers() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.log.append_follower(memoryview(bytearray(records(0, 1, b"old"))))
         bench.follow(3)
@@ -118,7 +118,7 @@ def test_it_begins_behind_the_bucket_and_knows_what_came_before() -> None:
     scenario(test)
 
 
-def test_it_begins_where_its_leader_says_without_the_bucket() -> None:
+def test_a_follower_uses_the_start_from_its_leader_without_the_bucket() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -141,7 +141,7 @@ def test_it_begins_where_its_leader_says_without_the_bucket() -> None:
     scenario(test)
 
 
-def test_while_the_bucket_is_away_it_asks_again() -> None:
+def test_a_follower_retries_during_a_bucket_outage() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         moved = with_news(bench.row(code=MOVED), TierUpdate(100, 70, KEY))
@@ -169,7 +169,7 @@ def test_while_the_bucket_is_away_it_asks_again() -> None:
         (TierUpdate(70, 70, ""), 70, 70),  # nothing in the bucket counts
     ],
 )
-def test_what_it_does_without_a_place_to_begin(news: TierUpdate, log_start: int, end: int) -> None:
+def test_a_follower_without_a_starting_point(news: TierUpdate, log_start: int, end: int) -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -180,7 +180,7 @@ def test_what_it_does_without_a_place_to_begin(news: TierUpdate, log_start: int,
     scenario(test)
 
 
-def test_who_leads_meanwhile_keeps_its_log() -> None:
+def test_a_follower_that_becomes_leader_meanwhile_keeps_its_log() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)

@@ -92,7 +92,7 @@ def test_unset_means_on_where_there_is_a_bucket(
     asyncio.run(scenario())
 
 
-def test_what_was_tiered_stays_so(tmp_path: Path) -> None:
+def test_a_tiered_partition_stays_tiered(tmp_path: Path) -> None:
     async def scenario() -> None:
         first = _manager(tmp_path, {}, has_bucket=True)
         await first.reconcile()

@@ -40,7 +40,7 @@ def test_a_transaction_hangs_when_it_is_open_for_longer_than_any_may_be() -> Non
     assert watch.hanging == (), "its leader tells"
 
 
-def test_metrics_and_the_operator_hear_of_it() -> None:
+def test_a_hanging_transaction_is_reported_to_metrics_and_the_operator() -> None:
     partition = led(1)
     one = HangingTransaction("t", UUID(bytes=partition.topic_id), 0, 8, 3, 5, 1000.0)
     broker = fake_broker()

@@ -91,7 +91,7 @@ def test_a_marker_of_a_former_coordinator_ends_nothing() -> None:
     assert replica.stable == 4
 
 
-def test_coordinators_are_told_apart_after_a_restart() -> None:
+def test_an_old_coordinator_is_still_fenced_after_a_restart() -> None:
     disk = SimDisk()
     replica = Replica(disk)
     replica.write()

@@ -101,7 +101,7 @@ def test_each_object_lists_the_aborted_transactions_that_overlap_it() -> None:
     run(test)
 
 
-def test_a_leader_that_begins_behind_the_bucket_ends_what_is_open_there() -> None:
+def test_a_leader_that_restarts_at_the_bucket_end_completes_open_transactions() -> None:
     async def test(world: World) -> None:
         partition, markers = with_transactions()
         archiver, _ = world.archive(partition)
@@ -122,7 +122,7 @@ def test_a_leader_that_begins_behind_the_bucket_ends_what_is_open_there() -> Non
     run(test)
 
 
-def test_it_serves_nobody_before_it_knows_how_they_ended() -> None:
+def test_recovery_continues_until_transaction_outcomes_are_known() -> None:
     async def test(world: World) -> None:
         partition, markers = with_transactions()
         archiver, _ = world.archive(partition)
@@ -150,7 +150,7 @@ def test_it_serves_nobody_before_it_knows_how_they_ended() -> None:
     run(test)
 
 
-def test_a_new_replica_behind_the_bucket_knows_the_open_transactions() -> None:
+def test_a_new_replica_at_the_bucket_end_knows_the_open_transactions() -> None:
     async def test(world: World) -> None:
         partition, markers = with_transactions()
         archiver, tier = world.archive(partition)

@@ -142,7 +142,7 @@ def test_a_stop_without_that_log_is_not_clean(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("state", "kept"), [(FOLLOWED, False), (ALONE, True)])
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "later"])
-def test_a_log_that_lost_records_meanwhile_is_not_served_to_those_who_count_on_them(
+def test_a_log_that_lost_records_while_unopened_is_not_served(
     tmp_path: Path, state: PartitionState, *, kept: bool, at_once: bool
 ) -> None:
     async def main() -> None:

@@ -92,7 +92,7 @@ def test_few_are_under_way_at_once() -> None:
     run(test())
 
 
-def test_what_fails_says_whose_fault_it_is() -> None:
+def test_a_failed_upload_identifies_its_cause() -> None:
     async def test() -> None:
         store = FaultyStore(MemoryStore())
         store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)])
@@ -116,7 +116,7 @@ def test_what_fails_says_whose_fault_it_is() -> None:
     run(test())
 
 
-def test_bytes_pass_at_their_rate_whoever_sends_them() -> None:
+def test_the_upload_rate_is_shared_by_all_senders() -> None:
     async def test() -> None:
         loop = asyncio.get_running_loop()
         pace = Pace(1000, LoopClock())

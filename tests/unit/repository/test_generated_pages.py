@@ -66,7 +66,7 @@ def test_docstrings_are_read_as_they_are_wrapped(tmp_path: Path) -> None:
     "titles",
     [["Fetch (key 2), versions 1-11."], ["Fetch (key 1), versions 4-18."] * 2, ["Fetch (key 4), version 0."]],
 )
-def test_docstrings_that_contradict_are_refused(tmp_path: Path, titles: list[str]) -> None:
+def test_docstrings_that_contradict_are_rejected(tmp_path: Path, titles: list[str]) -> None:
     for number, title in enumerate(titles):
         write(tmp_path, f"handler_{number}.py", title)
     with pytest.raises(ValueError, match=r"Fetch|ApiKey"):

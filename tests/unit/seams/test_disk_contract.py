@@ -36,7 +36,7 @@ def _file(disk: Disk, path: str, content: bytes = b"") -> File:
     return file
 
 
-def test_open_creates_only_when_told_to(disk: Disk) -> None:
+def test_open_creates_only_on_request(disk: Disk) -> None:
     with pytest.raises(FileNotFoundError):
         disk.open("a")
     assert not disk.exists("a")

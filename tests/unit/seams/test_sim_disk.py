@@ -31,7 +31,7 @@ def _tree(disk: SimDisk) -> tuple[tuple[str, bytes], ...]:
     return tuple(sorted((path, bytes(inode.data)) for path, inode in disk.files()))
 
 
-def test_what_was_synced_is_always_there() -> None:
+def test_synced_data_always_survives() -> None:
     def prepare() -> SimDisk:
         disk = SimDisk()
         disk.makedirs("t-0")
@@ -288,7 +288,7 @@ def test_a_fault_hits_the_chosen_operation_once() -> None:
     assert file.pread(10, 0) == b"13"
 
 
-def test_faults_repeat_as_often_as_asked_and_can_be_cleared() -> None:
+def test_faults_repeat_as_configured_and_can_be_cleared() -> None:
     disk = SimDisk()
     disk.fail_next("create", errno.ENOSPC, times=3)
     for _ in range(2):

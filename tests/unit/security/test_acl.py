@@ -35,7 +35,7 @@ def may(
     return Authorizer(rules).allows(who, host, operation, TOPIC, name)
 
 
-def test_what_no_rule_allows_is_refused() -> None:
+def test_access_is_denied_by_default() -> None:
     assert not may([], Operation.READ)
     rules = [rule("orders", Operation.READ)]
     assert may(rules, Operation.READ)
@@ -45,7 +45,7 @@ def test_what_no_rule_allows_is_refused() -> None:
     assert not Authorizer(rules).allows(ALICE, HOST, Operation.READ, GROUP, "orders")
 
 
-def test_who_may_do_nothing_at_all() -> None:
+def test_allows_anything_detects_principals_with_some_permission() -> None:
     read = rule("orders", Operation.READ)
     assert Authorizer([read]).allows_anything(ALICE)
     assert not Authorizer([read]).allows_anything("User:bob")
@@ -78,7 +78,7 @@ def test_deny_wins_over_whatever_allows() -> None:
     assert may([*allowed, rule("orders", Operation.READ, "User:bob", permission=DENY)], Operation.READ)
 
 
-def test_what_is_implied() -> None:
+def test_implied_operations() -> None:
     for operation in (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER):
         assert may([rule("orders", operation)], Operation.DESCRIBE)
         denied = rule("orders", operation, permission=DENY)
@@ -220,7 +220,7 @@ def test_rules_survive_json(rules: list[AclRule]) -> None:
         (rule("mine", Operation.CREATE, resource_type=CLUSTER), "kafka-cluster"),
     ],
 )
-def test_rules_that_could_never_apply_are_refused(wrong: AclRule, message: str) -> None:
+def test_rules_that_could_never_apply_are_rejected(wrong: AclRule, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         check_rule(wrong)
 

@@ -25,7 +25,7 @@ def test_a_token_is_the_word_in_the_file() -> None:
         (f"{TOKEN}\0".encode(), "more than one word"),
     ],
 )
-def test_what_is_no_token_is_refused_without_being_quoted(data: bytes, why: str) -> None:
+def test_an_invalid_token_is_rejected_without_being_quoted(data: bytes, why: str) -> None:
     with pytest.raises(TokenError, match=why) as refused:
         parse_token(data)
     assert TOKEN[:8] not in str(refused.value)

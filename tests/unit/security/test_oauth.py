@@ -53,7 +53,7 @@ def first(text: str, identity: str = "", more: str = "") -> bytes:
 @pytest.mark.parametrize(
     ("key", "algorithm", "kid"), [(RSA_KEY, "RS256", "rsa"), (EC_KEY, "ES256", "ec"), (ED_KEY, "EdDSA", "ed")]
 )
-def test_a_service_account_is_who_its_token_says(key: Any, algorithm: str, kid: str) -> None:
+def test_a_token_identifies_its_service_account(key: Any, algorithm: str, kid: str) -> None:
     found = verifier().verify(token(key=key, algorithm=algorithm, kid=kid), NOW)
     assert found == (NAME, NOW + 600)
 
@@ -83,7 +83,7 @@ def test_another_claim_may_name_the_user() -> None:
         ({"sub": "x" * 600}, "more than 512 bytes"),
     ],
 )
-def test_claims_that_let_nobody_in(claims: dict[str, Any], reason: str) -> None:
+def test_invalid_claims_are_rejected(claims: dict[str, Any], reason: str) -> None:
     with pytest.raises(TokenRejected, match=reason):
         verifier().verify(token(**claims), NOW)
 
@@ -92,7 +92,7 @@ def test_clocks_may_differ_a_little() -> None:
     assert verifier().verify(token(exp=NOW - 10, nbf=NOW + 10), NOW).name == NAME
 
 
-def test_a_strangers_key_lets_nobody_in() -> None:
+def test_an_unknown_signing_key_is_rejected() -> None:
     missing = []
     checks = verifier(on_unknown_key=lambda: missing.append(1))
     with pytest.raises(TokenRejected, match="cannot be used"):
@@ -167,7 +167,7 @@ def test_the_session_ends_with_the_token() -> None:
     assert not machine.expired(1800.0)
 
 
-def test_who_may_not_come_in_is_told_why() -> None:
+def test_a_rejected_client_gets_the_reason() -> None:
     failure = OAuthExchange(verifier(login_rejection=lambda name: f"no {name}"), lambda: NOW).step(
         first(token())
     )

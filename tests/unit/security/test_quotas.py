@@ -53,7 +53,7 @@ def test_clients_share_a_quota_as_its_entity_says() -> None:
     assert each.meter(Limit.PRODUCE, "alice", "a") is not each.meter(Limit.PRODUCE, "alice", "b")
 
 
-def test_nobody_waits_within_the_window_and_then_as_long_as_the_average_takes() -> None:
+def test_the_delay_is_zero_within_the_quota_and_then_restores_the_average() -> None:
     used = meter(1_000_000)
     assert used.use(10_000_000, 100.0) == 0, "the window is empty"
     assert used.use(2_000_000, 100.0) == pytest.approx(2.0)
@@ -63,7 +63,7 @@ def test_nobody_waits_within_the_window_and_then_as_long_as_the_average_takes() 
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_whoever_waits_when_told_comes_near_the_rate(seed: int) -> None:
+def test_a_client_that_obeys_delays_approaches_its_rate(seed: int) -> None:
     """A producer of 1 MB/s sends batches of up to 100 kB for ten minutes, as fast as it may."""
     rng = random.Random(seed)
     used, now, written = meter(1_000_000), rng.uniform(0, 1000), 0.0
@@ -98,7 +98,7 @@ def test_invented_client_ids_take_no_more_than_their_room(monkeypatch: pytest.Mo
     assert max(len(entity.client_id or "") for entity in remembered) <= quotas.MAX_NAME_BYTES + 1
 
 
-def test_partitions_are_refused_only_when_the_bucket_is_overdrawn() -> None:
+def test_partitions_are_rejected_only_when_the_bucket_is_overdrawn() -> None:
     two = book((Entity("u"), 2.0), limit=Limit.MUTATION).bucket("u", "c")
     assert two is not None
     assert two.take(100, 50.0, strict=True) == 0, "a full bucket may be overdrawn once: by 78"

@@ -32,7 +32,7 @@ def test_examples(text: str, prepared: str) -> None:
     ["\u0007", "\u0627\u0031", "", "\u00ad", "\x00", "\x7f", "a\nb", "\ue000", "\ufffe", "\u2028", "\U000e0001", "\u0221",
      "\u0627a\u0628", "\ud800"],
 )  # fmt: skip
-def test_refusals_quote_nothing(text: str) -> None:
+def test_errors_do_not_quote_the_input(text: str) -> None:
     with pytest.raises(NotPreparableError) as refused:
         saslprep(text)
     assert not text or text not in str(refused.value)

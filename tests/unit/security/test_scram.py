@@ -132,13 +132,13 @@ def test_extensions_are_ignored_but_delegation_tokens_are_not_there() -> None:
         (b"n,,n=alice,r=" + b"a" * MAX_TOKEN_BYTES, "bytes"),
     ],
 )
-def test_first_messages_that_are_refused(token: bytes, reason: str) -> None:
+def test_first_messages_that_are_rejected(token: bytes, reason: str) -> None:
     failure = failure_of(exchange(), token)
     assert reason in failure.reason
     assert (failure.message is not None) == (reason == "authorization id")
 
 
-def test_wanting_to_be_somebody_else_says_the_same_of_known_and_unknown_names() -> None:
+def test_a_foreign_authorization_id_does_not_reveal_whether_a_user_exists() -> None:
     assert exchange().step(b"n,a=x,n=alice,r=abc") == exchange().step(b"n,a=x,n=mallory,r=abc")
 
 
@@ -182,7 +182,7 @@ def test_a_proof_is_good_for_one_exchange_only() -> None:
 
 
 @given(st.lists(st.binary(max_size=60) | st.text(max_size=60).map(str.encode), min_size=1, max_size=2))
-def test_whatever_is_sent_nothing_is_raised_and_nobody_gets_in(tokens: list[bytes]) -> None:
+def test_arbitrary_input_neither_raises_nor_authenticates(tokens: list[bytes]) -> None:
     server = exchange()
     for token in tokens:
         outcome = server.step(token)

@@ -58,7 +58,7 @@ def test_our_server_and_our_client_believe_each_other(mechanism: ScramMechanism,
 
 
 @BOTH
-def test_another_password_is_refused_by_both(mechanism: ScramMechanism) -> None:
+def test_another_password_is_rejected_by_both(mechanism: ScramMechanism) -> None:
     server = ScramExchange(mechanism, users(alice="geheim"), random.Random(1))
     client = ScramClient(mechanism, "alice", random.Random(2))
     challenge = server.step(client.first())
@@ -102,7 +102,7 @@ def test_two_logins_have_different_nonces() -> None:
         (CHALLENGE.encode() + b",x=" + b"y" * MAX_TOKEN_BYTES, "a message of"),
     ],
 )
-def test_challenges_that_are_refused(challenge: bytes, why: str) -> None:
+def test_challenges_that_are_rejected(challenge: bytes, why: str) -> None:
     client = ScramClient(SHA_256, "user", FixedNonce(NONCE), max_iterations=20_000)
     client.first()
     with pytest.raises(ScramRejected, match=why):
@@ -128,21 +128,21 @@ def test_extensions_of_the_server_are_ignored_but_signed() -> None:
         (b"v=7rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=", "does not know the secret"),
     ],
 )
-def test_a_server_without_proof_is_refused(final: bytes, why: str) -> None:
+def test_a_server_without_proof_is_rejected(final: bytes, why: str) -> None:
     client, keys = challenged()
     client.final(keys)
     with pytest.raises(ScramRejected, match=why):
         client.verify(final)
 
 
-def test_a_proof_before_the_question_is_refused() -> None:
+def test_a_proof_before_the_question_is_rejected() -> None:
     client, _ = challenged()
     with pytest.raises(ScramRejected):
         client.verify(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=")
 
 
 @given(token=st.binary(max_size=60) | st.text(max_size=60).map(str.encode))
-def test_whatever_a_server_sends_is_refused(token: bytes) -> None:
+def test_whatever_a_server_sends_is_rejected(token: bytes) -> None:
     client, keys = challenged()
     client.final(keys)
     with pytest.raises(ScramRejected):

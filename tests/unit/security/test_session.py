@@ -95,7 +95,7 @@ def test_tokens_without_handshake_and_two_handshakes() -> None:
     assert second.closing is not None
 
 
-def test_without_an_end_of_sessions_nobody_authenticates_twice() -> None:
+def test_reauthentication_is_rejected_without_a_session_lifetime() -> None:
     machine = session()
     machine.handshake("PLAIN", version=1, now=0.0)
     plain(machine)
@@ -130,7 +130,7 @@ def test_authenticating_again_prolongs_the_session() -> None:
     assert machine.handshake("PLAIN", version=1, now=10.0).error is ErrorCode.NONE
 
 
-def test_authenticating_again_as_somebody_else_or_otherwise() -> None:
+def test_reauthentication_with_another_identity_or_mechanism_fails() -> None:
     machine = authenticated()
     machine.handshake("PLAIN", version=1, now=5.0)
     answer = plain(machine, "bob", now=5.0)

@@ -83,7 +83,7 @@ def test_errors_of_files_quote_nothing(text: str, *, is_json: bool) -> None:
         ({"users": {}, "salt_secret": 5}, "salt_secret"),
     ],
 )
-def test_entries_that_are_refused(document: dict[str, Any], why: str) -> None:
+def test_entries_that_are_rejected(document: dict[str, Any], why: str) -> None:
     with pytest.raises(UsersError) as refused:
         users_of(document, SECRET)
     assert why in str(refused.value)
@@ -96,13 +96,13 @@ def test_a_number_may_be_text() -> None:
     assert users_of({"users": {"alice": typed}}, SECRET).find("alice", SHA_256).credential.verifies("x")
 
 
-def test_every_problem_is_told_at_once() -> None:
+def test_all_problems_are_reported_together() -> None:
     with pytest.raises(UsersError) as refused:
         users_of({"users": {"a": {}, "b": {}}, "salt_secret": ""}, SECRET)
     assert len(str(refused.value).splitlines()) == 3
 
 
-def test_a_clear_password_stands_for_all_mechanisms() -> None:
+def test_a_plaintext_password_works_for_all_mechanisms() -> None:
     known = users_of({"users": {"bob": {"password": "secret"}, "alice": entry("x")}}, SECRET)
     assert known.clear_passwords == 1
     for mechanism in ScramMechanism:
@@ -113,7 +113,7 @@ def test_a_clear_password_stands_for_all_mechanisms() -> None:
     assert len(known) == 2
 
 
-def test_made_up_credentials_do_not_stand_out() -> None:
+def test_fake_credentials_are_indistinguishable_from_real_ones() -> None:
     many = {
         f"user-{number}": {"SCRAM-SHA-256": derive(SHA_256, "x", bytes(24), 5000).to_mapping()}
         for number in range(3)

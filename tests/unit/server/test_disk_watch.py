@@ -109,7 +109,7 @@ def test_marks_are_as_configured() -> None:
     virtually(test)
 
 
-def test_it_is_shown() -> None:
+def test_disk_pressure_appears_in_the_storage_report() -> None:
     async def test() -> None:
         disk = Sized()
         watch, health = watch_of(disk), DiskHealth()

@@ -80,7 +80,7 @@ def test_a_directory_and_its_replicas(tmp_path: Path) -> None:
     assert found.replicas == [("a", 2, 7, -1), ("a", 11, 6, 3), ("b", 0, 5, 0)]
 
 
-def test_a_directory_that_cannot_be_looked_at() -> None:
+def test_an_unreadable_directory_reports_a_storage_error() -> None:
     def fails() -> int:
         raise DiskError(5, "Input/output error")
 

@@ -83,7 +83,7 @@ def test_only_the_listener_between_brokers_has_their_guard() -> None:
     virtually(scenario)
 
 
-def test_what_the_placement_file_changes_is_announced(tmp_path: Path) -> None:
+def test_placement_changes_are_advertised(tmp_path: Path) -> None:
     path = tmp_path / "placement"
     path.write_text('{"rack": "a"}')
     told: list[Advertised] = []

@@ -54,7 +54,7 @@ def test_a_known_cluster_is_served_while_the_store_is_silent(caplog: pytest.LogC
     assert "serving from the last known cluster state" in caplog.text
 
 
-def test_a_store_that_refuses_again_and_again_is_not_waited_for() -> None:
+def test_a_store_that_rejects_again_and_again_is_not_waited_for() -> None:
     async def scenario() -> None:
         view: Any = View(fresh=False)
 
@@ -107,7 +107,7 @@ def test_when_roles_are_taken(*, fresh: bool, lease_s: float, roles_s: float) ->
     virtually(scenario)
 
 
-def test_a_preparation_is_waited_for_until_somebody_waits_for_this_broker() -> None:
+def test_joining_waits_for_the_warm_up_until_the_broker_is_needed() -> None:
     async def scenario() -> None:
         view: Any = View()
         needed: list[str] = []
@@ -124,7 +124,7 @@ def test_a_preparation_is_waited_for_until_somebody_waits_for_this_broker() -> N
     virtually(scenario)
 
 
-def test_a_preparation_that_fails_is_its_owners_to_hear_of() -> None:
+def test_a_failed_warm_up_is_raised_to_its_owner() -> None:
     async def scenario() -> None:
         view: Any = View()
         preparing = asyncio.get_running_loop().create_future()
@@ -136,7 +136,7 @@ def test_a_preparation_that_fails_is_its_owners_to_hear_of() -> None:
     virtually(scenario)
 
 
-def test_who_waits_for_a_broker_without_replicas() -> None:
+def test_when_a_broker_without_replicas_is_awaited() -> None:
     """Those who place the first ones of a new cluster. In an older one, partitions would wait for one that is busy."""
     cache = ClusterCache("dev")
     assert is_awaited(cache, 3)

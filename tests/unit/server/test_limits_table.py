@@ -73,7 +73,7 @@ def test_the_default_is_what_the_table_says(name: str, default: str) -> None:
     assert read(default, name) == value_of(name)
 
 
-def test_every_bound_of_the_network_part_has_a_row() -> None:
+def test_every_network_limit_has_a_row() -> None:
     named = {name for name, _ in rows()}
     settings = dict(re.findall(r"(\w+)=self\.(\w+)", inspect.getsource(BrokerConfig.net_limits)))
     missing = [

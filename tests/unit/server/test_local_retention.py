@@ -57,7 +57,7 @@ def run(test: Callable[[], Coroutine[Any, Any, None]]) -> None:
     virtually(test)
 
 
-def test_what_was_released_goes_within_a_second_down_to_the_bound() -> None:
+def test_released_segments_are_deleted_down_to_the_limit_within_a_second() -> None:
     async def test() -> None:
         broker = Broker(led())
         log = broker.log
@@ -76,7 +76,7 @@ def test_what_was_released_goes_within_a_second_down_to_the_bound() -> None:
     run(test)
 
 
-def test_under_load_the_disk_stays_at_its_bound() -> None:
+def test_the_disk_stays_at_its_limit_under_load() -> None:
     async def test() -> None:
         broker = Broker(led(0))
         partition, log = broker.partitions[0], broker.log
@@ -156,7 +156,7 @@ def test_one_log_that_cannot_make_room_keeps_no_other_from_it() -> None:
     run(test)
 
 
-def test_what_is_not_committed_here_stays_until_it_is() -> None:
+def test_locally_uncommitted_records_are_kept() -> None:
     async def test() -> None:
         broker = Broker(led())
         log = broker.log
@@ -195,7 +195,7 @@ def test_a_start_that_cannot_be_written_is_tried_again(caplog: pytest.LogCapture
     run(test)
 
 
-def test_it_takes_no_more_than_its_share_of_the_time() -> None:
+def test_retention_uses_a_limited_share_of_the_time() -> None:
     async def test() -> None:
         broker = Broker(*[led() for _ in range(4)])
         broker.retention._clock = Slow()

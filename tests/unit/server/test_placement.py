@@ -34,7 +34,7 @@ def test_a_placement_names_rack_and_addresses() -> None:
         '{"advertised": {"A": {"host": "h", "port": "9"}}}',
     ],
 )
-def test_what_is_no_placement_is_refused(text: str) -> None:
+def test_an_invalid_placement_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"^invalid "):
         parse_placement(text)
 
@@ -58,7 +58,7 @@ def test_the_file_is_followed_and_a_bad_one_changes_nothing(tmp_path: Path) -> N
     assert file.current == Placement("zone-2")
 
 
-def test_a_start_waits_for_the_file_but_not_for_ever(tmp_path: Path) -> None:
+def test_a_start_waits_for_the_file_with_a_timeout(tmp_path: Path) -> None:
     path = tmp_path / "placement"
     looks = 0
 

@@ -76,7 +76,7 @@ def registered(test: Callable[[Registered], Coroutine[Any, Any, None]]) -> None:
     virtually(scenario)
 
 
-def test_it_says_what_the_broker_is_and_what_its_parts_announce() -> None:
+def test_the_lease_holds_the_identity_and_state_of_the_broker() -> None:
     async def test(made: Registered) -> None:
         lease = made.lease
         assert (lease.broker_id, lease.incarnation, lease.generation) == (3, "first", 5)
@@ -93,7 +93,7 @@ def test_it_says_what_the_broker_is_and_what_its_parts_announce() -> None:
     registered(test)
 
 
-def test_a_stop_does_not_wait_for_a_store_that_is_away() -> None:
+def test_a_stop_does_not_wait_for_an_unavailable_store() -> None:
     async def test(made: Registered) -> None:
         made.store.failure = Unavailable("the test says so")
         began = asyncio.get_running_loop().time()
@@ -106,7 +106,7 @@ def test_a_stop_does_not_wait_for_a_store_that_is_away() -> None:
     registered(test)
 
 
-def test_who_has_a_successor_says_nothing_more() -> None:
+def test_a_replaced_broker_stops_writing_its_lease() -> None:
     async def test(made: Registered) -> None:
         made.store.failure = NotFound("as it was")
         made.store.holder = "second"

@@ -70,7 +70,7 @@ def test_a_change_is_appended_whatever_else_there_is() -> None:
     assert bench.epochs() == wanted
 
 
-def test_what_is_gone_is_gone_at_the_next_start() -> None:
+def test_a_deleted_topic_is_absent_at_the_next_start() -> None:
     bench = Bench()
     bench.view.replace(PARTITION_SET, [stored(topic, 0) for topic in range(1, TOPICS)])
     bench.save()
@@ -92,7 +92,7 @@ def test_a_change_that_was_being_written_at_the_end_is_none() -> None:
         bench.epochs()
 
 
-def test_after_a_failed_write_everything_is_written_anew() -> None:
+def test_a_failed_write_causes_a_full_rewrite() -> None:
     bench = Bench()
     bench.disk.remove(STATE_FILE)
     bench.view.replace(PARTITION_SET, [stored(topic, 1) for topic in range(TOPICS)])

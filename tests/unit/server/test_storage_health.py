@@ -35,7 +35,7 @@ def fall_ill(health: DiskHealth, now: float) -> float:
     return health.next_trial_s(now)
 
 
-def test_a_disk_is_believed_again_after_a_moment() -> None:
+def test_a_disk_becomes_writable_again_after_a_short_delay() -> None:
     health = DiskHealth()
     assert health.writable
     assert fall_ill(health, 10.0) == HOLD_FIRST_S
@@ -45,7 +45,7 @@ def test_a_disk_is_believed_again_after_a_moment() -> None:
     assert health.failures == 1
 
 
-def test_a_disk_that_fills_again_and_again_is_believed_later_and_later() -> None:
+def test_the_delay_grows_for_a_disk_that_fills_repeatedly() -> None:
     health, now, held = DiskHealth(), 0.0, []
     for _ in range(7):
         held.append(fall_ill(health, now))
@@ -155,7 +155,7 @@ def test_only_a_failure_of_writing_counts_where_it_may_have_been_one_of_reading(
     watched(test)
 
 
-def test_a_store_that_is_away_does_not_keep_the_disk_from_being_tried() -> None:
+def test_a_store_outage_does_not_block_the_disk_probe() -> None:
     async def test(made: Watched) -> None:
         made.deaf = True
         made.watch.write_failed(FULL)

@@ -139,7 +139,7 @@ def test_an_epoch_is_begun_once() -> None:
     asyncio.run(test())
 
 
-def test_unprotected_is_what_lies_behind_the_end() -> None:
+def test_unprotected_bytes_are_those_after_the_uploaded_end() -> None:
     log = led().log
     assert unprotected_bytes(log, 0) == log.size_bytes
     third = log.segments[2].base_offset
@@ -147,7 +147,7 @@ def test_unprotected_is_what_lies_behind_the_end() -> None:
     assert unprotected_bytes(log, log.active.base_offset) == log.active.size
 
 
-def test_what_is_in_the_bucket_does_not_count_again_where_segments_begin_elsewhere() -> None:
+def test_uploaded_bytes_are_excluded_when_segment_boundaries_differ() -> None:
     """Another leader sealed them at other offsets: retention took a segment too many."""
     log = led().log
     assert bytes_from(log, 0) == log.size_bytes

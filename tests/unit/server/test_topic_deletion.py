@@ -171,7 +171,7 @@ async def finished(world: World) -> None:
 @pytest.mark.parametrize("crash_after", range(len(STEPS)))
 @pytest.mark.parametrize("acts_before_the_crash", [True, False])
 @pytest.mark.parametrize("back", [(), (0,), (1, 2), (0, 1, 2)], ids=str)
-def test_everything_ends_after_any_step_and_somebody_comes_back(
+def test_deletion_resumes_after_a_crash_at_any_step(
     crash_after: int, acts_before_the_crash: bool, back: tuple[int, ...]
 ) -> None:
     async def test() -> None:
@@ -222,7 +222,7 @@ def test_any_request_fails_or_lands_late(at: int, kind: Kind) -> None:
     virtually(test)
 
 
-def test_a_topic_that_is_brought_back_in_time_stays_whole_whoever_leads_it_then() -> None:
+def test_a_topic_undeleted_in_time_stays_intact_under_any_leader() -> None:
     async def test() -> None:
         world = World()
         for step in range(3):

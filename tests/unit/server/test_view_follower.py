@@ -101,7 +101,7 @@ def test_while_the_disk_takes_nothing_it_only_resigns_and_deletes() -> None:
     followed(test)
 
 
-def test_it_tries_again_unasked() -> None:
+def test_a_failed_save_is_retried_without_a_new_change() -> None:
     async def test(made: Followed) -> None:
         made.broken = True
         assert await made.change() == ["settings", "resigned", "freed"]

@@ -84,7 +84,7 @@ def simulated(test: Callable[[World], Awaitable[None]]) -> None:
 CLAIM = KEYS.key(ClaimName(3))
 
 
-def test_what_was_sent_arrives_although_its_sender_dies() -> None:
+def test_a_request_takes_effect_although_its_sender_dies() -> None:
     async def test(world: World) -> None:
         writer = Process(world.loop, "writer")
         writer.spawn(world.store.put(CLAIM, ()))
@@ -97,7 +97,7 @@ def test_what_was_sent_arrives_although_its_sender_dies() -> None:
     simulated(test)
 
 
-def test_behind_a_cut_nobody_answers_and_what_was_sent_may_land_late() -> None:
+def test_requests_over_a_cut_link_fail_but_may_take_effect_late() -> None:
     async def test(world: World) -> None:
         world.links.add_cut(HOST, BUCKET_HOST)
         with pytest.raises(Unavailable):
@@ -147,7 +147,7 @@ def test_a_trap_ends_a_sender_before_or_after_its_request_or_has_it_land_late(
     simulated(test)
 
 
-def test_a_trap_lets_others_pass_and_who_only_stands_still_goes_on() -> None:
+def test_a_trap_ignores_other_requests_and_a_paused_sender_resumes() -> None:
     async def test(world: World) -> None:
         writer = Process(world.loop, "writer")
         world.bucket.traps.append(Trap("put claim", 1, "before", lambda host: writer.pause()))

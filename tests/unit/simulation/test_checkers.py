@@ -110,7 +110,7 @@ def test_a_high_watermark_that_falls_within_an_epoch() -> None:
     assert rules(found) == ["high watermark fell"]
 
 
-def test_a_commit_whose_answer_was_lost_counts_when_a_later_member_goes_on_there() -> None:
+def test_a_commit_with_a_lost_response_counts_once_a_member_resumes_from_it() -> None:
     found = journal()
     assert found.committed_end(PARTITION) == 0
     found.commits[PARTITION] = [Commit(9, 3.0, 4.0), Commit(12, 6.0, None)]

@@ -101,7 +101,7 @@ def test_an_aborted_record_is_found_although_its_key_was_overwritten(run):
     assert run.rules(checks.check_no_aborted_records) == ["aborted record"]
 
 
-def test_what_consumers_received_is_checked_too(run):
+def test_records_that_consumers_received_are_checked_too(run):
     aborted = run.write(PLAIN, 0, transaction=run.begin(Outcome.ABORTED))
     run.history.delivered = {aborted.id: "a consumer", b"foreign": "a consumer"}
     assert run.rules(checks.check_no_aborted_records) == ["aborted record", "never sent"]

@@ -39,7 +39,7 @@ def test_hours_pass_at_once_and_in_order() -> None:
     assert seen[2][1] == 10_000
 
 
-def test_who_waits_for_nothing_is_found() -> None:
+def test_a_deadlock_is_detected() -> None:
     async def main(loop: VirtualLoop) -> None:
         await loop.create_future()
 
@@ -47,7 +47,7 @@ def test_who_waits_for_nothing_is_found() -> None:
         run(main)
 
 
-def test_who_never_ends_is_found() -> None:
+def test_an_endless_run_is_detected() -> None:
     async def waits(loop: VirtualLoop) -> None:
         while True:
             await asyncio.sleep(1)
@@ -62,7 +62,7 @@ def test_who_never_ends_is_found() -> None:
         run(spins)
 
 
-def test_time_passes_even_where_a_wait_is_rounded_away() -> None:
+def test_time_advances_even_if_a_delay_rounds_to_zero() -> None:
     async def main(loop: VirtualLoop) -> float:
         await asyncio.sleep(1_000)
         deadline = loop.time() + 1e-12
@@ -186,7 +186,7 @@ def test_a_failing_job_fails_its_caller_only() -> None:
     assert run(main) == "yes"
 
 
-def test_errors_nobody_caught_are_kept() -> None:
+def test_unhandled_exceptions_are_recorded() -> None:
     loop = VirtualLoop()
 
     async def main(loop: VirtualLoop) -> None:

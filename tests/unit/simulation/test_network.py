@@ -68,7 +68,7 @@ def test_frames_of_one_connection_stay_in_order_and_take_time() -> None:
     world(test)
 
 
-def test_what_a_cut_holds_back_arrives_when_it_ends() -> None:
+def test_buffered_data_arrives_when_a_cut_heals() -> None:
     async def test(loop: VirtualLoop, network: SimNetwork, echo: Echo) -> None:
         channel = await FrameChannel.connect(network.of("client"), "server", 1)
         network.cut("client", "server")
@@ -122,7 +122,7 @@ def test_a_reset_loses_what_was_under_way() -> None:
     world(test)
 
 
-def test_who_dies_hangs_up_and_listens_no_more() -> None:
+def test_a_dead_process_closes_its_connections_and_listeners() -> None:
     async def test(loop: VirtualLoop, network: SimNetwork, echo: Echo) -> None:
         channel = await FrameChannel.connect(network.of("client"), "server", 1)
         echo.process.kill()
@@ -134,7 +134,7 @@ def test_who_dies_hangs_up_and_listens_no_more() -> None:
     world(test)
 
 
-def test_a_client_learns_of_a_death_behind_a_cut_when_it_sends_after_it() -> None:
+def test_a_client_detects_a_dead_peer_when_it_sends_after_a_cut_heals() -> None:
     async def test(loop: VirtualLoop, network: SimNetwork, echo: Echo) -> None:
         channel = await FrameChannel.connect(network.of("client"), "server", 1)
         network.cut("server", "client")
@@ -148,7 +148,7 @@ def test_a_client_learns_of_a_death_behind_a_cut_when_it_sends_after_it() -> Non
     world(test)
 
 
-def test_what_was_sent_arrives_although_its_sender_died() -> None:
+def test_sent_data_arrives_although_its_sender_died() -> None:
     async def test(loop: VirtualLoop, network: SimNetwork, echo: Echo) -> None:
         client = Process(loop, "client")
 

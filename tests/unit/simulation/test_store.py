@@ -45,7 +45,7 @@ def with_faults(test: Callable[[VirtualLoop, StoreServer, MemoryStore, StorePath
         simulate(main, VirtualLoop())
 
 
-def test_a_store_that_is_away_writes_nothing() -> None:
+def test_an_unavailable_store_writes_nothing() -> None:
     async def test(loop: VirtualLoop, server: StoreServer, store: MemoryStore, path: StorePath) -> None:
         path.faults.away = True
         with pytest.raises(Unavailable):
@@ -57,7 +57,7 @@ def test_a_store_that_is_away_writes_nothing() -> None:
     with_faults(test)
 
 
-def test_a_lost_answer_belongs_to_a_write_that_happened() -> None:
+def test_a_write_with_a_lost_response_takes_effect() -> None:
     async def test(loop: VirtualLoop, server: StoreServer, store: MemoryStore, path: StorePath) -> None:
         path.faults.lost_answer = 1.0
         with pytest.raises(Unavailable):
@@ -81,7 +81,7 @@ def test_a_late_write_lands_after_its_caller_gave_up_and_died() -> None:
     with_faults(test)
 
 
-def test_behind_a_cut_requests_end_without_an_answer() -> None:
+def test_requests_over_a_cut_link_get_no_response() -> None:
     async def test(loop: VirtualLoop, server: StoreServer, store: MemoryStore, path: StorePath) -> None:
         path.links.add_cut(STORE_HOST, path.host)
         with pytest.raises(Unavailable):
@@ -95,7 +95,7 @@ def test_behind_a_cut_requests_end_without_an_answer() -> None:
     with_faults(test)
 
 
-def test_a_watch_lags_and_ends_as_it_is_told() -> None:
+def test_a_watch_lags_and_ends_as_configured() -> None:
     async def test(loop: VirtualLoop, server: StoreServer, store: MemoryStore, path: StorePath) -> None:
         _, version = await store.list(TOPIC)
         path.lag_s = 3.0

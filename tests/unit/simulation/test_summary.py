@@ -22,7 +22,7 @@ def test_a_result_comes_back_from_its_line() -> None:
     assert from_line(to_line(before)).counts["nothing of the kind"] == 0
 
 
-def test_what_is_least_is_told_and_administration_is_no_fault() -> None:
+def test_the_summary_lists_administration_separately_from_faults() -> None:
     added = Summary()
     added.add(result(1))
     added.add(result(2, fetches=1_500, kills=7))
@@ -46,5 +46,5 @@ def test_files_are_added_up_and_the_last_run_of_a_seed_counts(
     assert "3 schedules, 0 failed" in capsys.readouterr().out
 
 
-def test_nothing_comes_to_nothing() -> None:
+def test_an_empty_summary_reports_no_schedules() -> None:
     assert list(Summary().lines()) == ["no schedules"]

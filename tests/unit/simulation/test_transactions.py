@@ -167,7 +167,7 @@ def test_readers_are_let_past_a_transaction_when_its_marker_is_committed(told: T
     assert rules(found) == ([] if right else ["marker not awaited"])
 
 
-def test_an_answer_that_was_under_way_may_say_less() -> None:
+def test_a_delayed_response_may_have_an_older_stable_offset() -> None:
     found = journal()
     stable = StableOffsets(found)
     before = stable.known()
@@ -176,7 +176,7 @@ def test_an_answer_that_was_under_way_may_say_less() -> None:
     assert rules(found) == []
 
 
-def test_a_client_that_hears_late_that_it_has_the_id_may_have_lost_it() -> None:
+def test_a_client_with_a_delayed_init_response_may_already_be_fenced() -> None:
     first = Diary("w", "w.1", producer=(5, 0), ready_at=9.0)
     second = Diary("w", "w.2", producer=(5, 1), ready_at=3.0, commits=[(10.0, 11.0)])
     never = Diary("w", "w.3")

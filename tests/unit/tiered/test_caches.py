@@ -36,7 +36,7 @@ def test_the_least_recently_used_goes_first() -> None:
     assert cache.used_bytes == 25
 
 
-def test_what_is_on_its_way_counts() -> None:
+def test_reserved_bytes_count_towards_the_limit() -> None:
     cache: ChunkCache[str] = ChunkCache(30)
     cache.reserve(25)
     with pytest.raises(MemoryError):
@@ -45,7 +45,7 @@ def test_what_is_on_its_way_counts() -> None:
     cache.reserve(30)
 
 
-def test_what_was_read_ahead_counts_until_it_is_asked_for() -> None:
+def test_read_ahead_bytes_count_as_unused_until_they_are_read() -> None:
     cache: ChunkCache[str] = ChunkCache(30)
     put(cache, 1, 10, unused=True)
     put(cache, 2, 10, unused=True)
@@ -93,7 +93,7 @@ async def fill(disk: DiskCache, *numbers: int, size: int = 1000) -> None:
         await disk.close()
 
 
-def test_chunks_survive_on_the_disk_within_the_bound_and_only_this_process(tmp_path: Path) -> None:
+def test_the_disk_cache_is_limited_and_private_to_one_process(tmp_path: Path) -> None:
     async def scenario() -> None:
         disk = DiskCache(tmp_path, 3500)
         disk.open()
@@ -155,7 +155,7 @@ def test_a_full_disk_makes_the_cache_smaller_and_nothing_fail(tmp_path: Path) ->
     run(scenario())
 
 
-def test_what_the_disk_cannot_keep_up_with_is_not_kept(tmp_path: Path) -> None:
+def test_chunks_are_dropped_when_the_disk_is_too_slow(tmp_path: Path) -> None:
     async def scenario() -> None:
         go_on = asyncio.Event()
 

@@ -73,7 +73,7 @@ def test_a_manifest_is_read_as_it_was_written() -> None:
     run(test)
 
 
-def test_lists_show_what_the_protocol_asked_for() -> None:
+def test_list_effects_return_the_requested_names() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
         own, older, newer = ManifestName(EPOCH, 9), ManifestName(4, 1), ManifestName(6, 1)
         names: list[Name] = [ClaimName(4), ClaimName(EPOCH), ClaimName(6), older, own, newer, ENTRY.name]
@@ -108,7 +108,7 @@ def test_a_page_is_read_as_it_was_written() -> None:
     run(test)
 
 
-def test_what_is_deleted_is_gone() -> None:
+def test_a_delete_effect_removes_the_objects() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
         await bucket.execute(PutClaim(ClaimName(EPOCH)))
         names = (ClaimName(EPOCH), ENTRY.name)
@@ -118,7 +118,7 @@ def test_what_is_deleted_is_gone() -> None:
     run(test)
 
 
-def test_a_failure_is_an_answer_and_remembered_until_something_succeeds() -> None:
+def test_a_failure_is_returned_and_remembered_until_the_next_success() -> None:
     async def test(bucket: BucketEffects, _: MemoryStore, faulty: FaultyStore) -> None:
         faulty.plan = ScriptedFaults(
             [Fault(Kind.UNAVAILABLE)] * 3, operations=("put", "list", "get", "delete")

@@ -46,7 +46,7 @@ TOPICS = st.text("abcXYZ019._-", min_size=1, max_size=249)
 PARTITIONS = st.builds(PartitionKeys, st.uuids(), TOPICS, st.uuids(), st.integers(0, MAX_PARTITION))
 
 
-def test_keys_look_as_the_design_says() -> None:
+def test_keys_have_the_documented_layout() -> None:
     prefix = f"{CLUSTER}/topics/orders-{TOPIC_ID}/"
     object_id = UUID(int=7)
     assert KEYS.prefix == f"{prefix}3/"
@@ -66,7 +66,7 @@ def test_keys_look_as_the_design_says() -> None:
 
 @examples(60)
 @given(PARTITIONS, NAMES)
-def test_what_is_built_is_parsed_again(keys: PartitionKeys, name: Name) -> None:
+def test_keys_round_trip(keys: PartitionKeys, name: Name) -> None:
     key = keys.key(name)
     check_key(key)
     assert keys.parse(key) == name
@@ -100,7 +100,7 @@ def test_a_listing_has_segments_in_the_order_of_offsets(names: list[SegmentName]
 
 @examples(60)
 @given(EPOCHS, EPOCHS, SEQUENCES)
-def test_behind_an_epoch_a_listing_shows_exactly_what_higher_epochs_wrote(
+def test_listing_after_an_epoch_returns_exactly_the_higher_epochs(
     own: int, other: int, sequence: int
 ) -> None:
     for name in (ManifestName(other, sequence), ClaimName(other)):
@@ -141,11 +141,11 @@ def test_no_text_upsets_the_parsers(text: str) -> None:
         "",
     ],
 )
-def test_what_we_did_not_write_has_no_name(name: str) -> None:
+def test_foreign_keys_are_not_parsed(name: str) -> None:
     assert parse_name(name) is None
 
 
-def test_a_topic_named_like_an_id_is_told_from_its_id() -> None:
+def test_a_topic_named_like_an_id_is_parsed_correctly() -> None:
     keys = PartitionKeys(CLUSTER, f"a-{UUID(int=1)}", UUID(int=2), 0)
     assert parse_key(keys.key(ClaimName(1))) == ParsedKey(TopicKeys(*keys[:3]), 0, ClaimName(1))
 

@@ -63,7 +63,7 @@ def test_entries_leave_only_below_the_log_start() -> None:
     assert manifest.end_offset == 30
 
 
-def test_uploads_go_on_at_a_log_start_beyond_the_end() -> None:
+def test_uploads_resume_at_a_log_start_beyond_the_end() -> None:
     manifest = apply(manifest_of(*THREE), LogStartRaised(50))
     assert manifest.upload_from == 50
     with_hole = apply(manifest, Uploaded(entry(50, 60, base=45, position=3)))
@@ -93,7 +93,7 @@ def test_old_entries_spill_and_come_back() -> None:
     assert apply(spilled, Unspilled(load_page(page, data))) == manifest
 
 
-def test_a_page_of_other_entries_is_refused() -> None:
+def test_a_page_of_other_entries_is_rejected() -> None:
     manifest = manifest_of(*THREE)
     page, _ = make_page((entry(10, 30),), 4, UUID(int=1))
     with pytest.raises(ValueError, match="does not hold"):
@@ -105,7 +105,7 @@ def test_a_page_of_other_entries_is_refused() -> None:
         apply(manifest, Unspilled(THREE[:1]))
 
 
-def test_what_spills_is_the_oldest_that_retention_does_not_need_next() -> None:
+def test_the_oldest_entries_spill_unless_retention_needs_them_next() -> None:
     manifest = manifest_of(*(entry(i, i + 1) for i in range(8)))
     assert spillable(manifest, tail=6, count=2) == ()
     first = spillable(manifest, tail=5, count=2)
@@ -146,7 +146,7 @@ def test_lookup_by_timestamp_finds_the_first_that_may_hold_it() -> None:
     assert apply(manifest, LogStartRaised(20)).find_timestamp(3) == manifest.entries[2]
 
 
-def test_scans_go_on_behind_an_entry() -> None:
+def test_scans_continue_after_an_entry() -> None:
     manifest = manifest_of(*THREE)
     assert manifest.first_from(10) == THREE[1]
     assert manifest.first_from(30) is None
@@ -156,7 +156,7 @@ def test_scans_go_on_behind_an_entry() -> None:
 @pytest.mark.parametrize(
     ("start", "end", "base", "position"), [(5, 5, 5, 0), (5, 9, 6, 0), (5, 9, 5, 1000), (-1, 9, -1, 0)]
 )
-def test_an_entry_that_cannot_be_is_refused(start: int, end: int, base: int, position: int) -> None:
+def test_an_entry_that_cannot_be_is_rejected(start: int, end: int, base: int, position: int) -> None:
     with pytest.raises(ValueError, match=r"invalid entry|position"):
         entry(start, end, base=base, position=position)
 
@@ -171,7 +171,7 @@ def test_epochs_are_those_of_what_is_uploaded() -> None:
 
 @examples(40)
 @given(histories())
-def test_every_manifest_is_consistent_and_finds_what_it_stands_for(drawn: Drawn) -> None:
+def test_every_manifest_is_consistent_and_finds_its_offsets(drawn: Drawn) -> None:
     manifest = drawn.manifest
     check(manifest)
     loaded = {page: load_page(page, data) for page, data in drawn.pages.items()}

@@ -50,7 +50,7 @@ def test_the_bytes_of_a_page_never_change() -> None:
 
 @examples(40)
 @given(histories())
-def test_what_is_encoded_is_decoded_again(drawn: Drawn) -> None:
+def test_manifests_and_pages_round_trip(drawn: Drawn) -> None:
     data = encode_manifest(drawn.manifest)
     assert decode_manifest(data) == drawn.manifest
     for page, content in drawn.pages.items():
@@ -82,7 +82,7 @@ def test_any_cut_is_noticed(length: int) -> None:
 
 @examples(60)
 @given(st.data())
-def test_meaningless_content_with_a_right_checksum_is_refused_or_canonical(data: st.DataObject) -> None:
+def test_meaningless_content_with_a_right_checksum_is_rejected_or_canonical(data: st.DataObject) -> None:
     body = bytearray(encode_manifest(GOLDEN_MANIFEST)[16:])
     for _ in range(data.draw(st.integers(1, 3))):
         body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
@@ -102,7 +102,7 @@ def test_a_later_version_says_what_to_do() -> None:
         decode_manifest(later)
 
 
-def test_other_objects_are_told_apart() -> None:
+def test_other_object_types_are_rejected() -> None:
     with pytest.raises(FormatError, match="begins with b'SLPG' where SLMF should be"):
         decode_manifest(PAGE_BYTES)
     with pytest.raises(FormatError, match="0 bytes are too few"):
@@ -123,7 +123,7 @@ def test_entries_of_a_page_of_another_cluster_are_of_that_cluster() -> None:
     assert [e.origin for e in loaded] == [FOREIGN, FOREIGN]
 
 
-def test_a_count_is_not_believed() -> None:
+def test_an_impossible_count_is_rejected() -> None:
     body = bytearray(encode_manifest(GOLDEN_MANIFEST)[16:])
     struct.pack_into(">I", body, 66, 0xFFFFFFFF)  # parts
     with pytest.raises(FormatError, match="4294967295 items in"):

@@ -65,7 +65,7 @@ def test_the_greatest_is_never_deleted_nor_what_is_above_ones_own(
 # -- snapshots of offsets -----------------------------------------------------------------------------------------------
 
 
-def test_the_newest_snapshot_is_found_whoever_wrote_it_last() -> None:
+def test_the_newest_snapshot_is_found_regardless_of_write_order() -> None:
     async def test() -> None:
         store = MemoryStore()
         assert await load_newest_offsets(store, KEYS) is None
@@ -124,7 +124,7 @@ class _Collected(MemoryStore):
             await write_offsets(self, KEYS, self.next)
 
 
-def test_a_snapshot_that_was_collected_after_it_was_listed_is_looked_for_again() -> None:
+def test_a_snapshot_deleted_after_the_listing_causes_a_new_listing() -> None:
     async def test() -> None:
         store = _Collected(times=3)
         await write_offsets(store, KEYS, SNAPSHOT)

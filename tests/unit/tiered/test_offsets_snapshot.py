@@ -45,7 +45,7 @@ def test_the_bytes_never_change() -> None:
 
 @examples(60)
 @given(GROUPS)
-def test_what_is_encoded_is_decoded_again(groups: dict[str, dict[TopicPartition, CommittedOffset]]) -> None:
+def test_snapshots_round_trip(groups: dict[str, dict[TopicPartition, CommittedOffset]]) -> None:
     snapshot = OffsetsSnapshot(3, OffsetsName(1, 1), 5, groups)
     data = encode_offsets(snapshot)
     assert decode_offsets(data) == snapshot
@@ -105,7 +105,7 @@ def offsets(*values: Any, partition: str = "0") -> dict[str, Any]:
     ],
     ids=str,
 )
-def test_groups_that_cannot_be_are_refused(groups: object) -> None:
+def test_groups_that_cannot_be_are_rejected(groups: object) -> None:
     fields = orjson.loads(encode_offsets(SNAPSHOT)[16:])
     with pytest.raises(FormatError):
         decode_offsets(seal(MAGIC, 1, orjson.dumps(fields | {"groups": groups})))
@@ -114,12 +114,12 @@ def test_groups_that_cannot_be_are_refused(groups: object) -> None:
 @pytest.mark.parametrize(
     "change", [{"partition": 1 << 31}, {"leaderEpoch": 1 << 31}, {"sequence": 1 << 31}], ids=str
 )
-def test_names_out_of_range_are_refused(change: dict[str, int]) -> None:
+def test_names_out_of_range_are_rejected(change: dict[str, int]) -> None:
     fields = orjson.loads(encode_offsets(SNAPSHOT)[16:])
     with pytest.raises(FormatError, match="out of range"):
         decode_offsets(seal(MAGIC, 1, orjson.dumps(fields | change)))
 
 
-def test_a_later_version_is_refused() -> None:
+def test_a_later_version_is_rejected() -> None:
     with pytest.raises(UnsupportedVersion, match="SLGO of version 9"):
         decode_offsets(seal(MAGIC, 9, b"{}"))

@@ -26,6 +26,6 @@ def test_a_bucket_of_s3_is_named_by_its_url() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "gs://name", "s3://", "http://host/bucket"])
-def test_what_is_no_bucket_is_refused(name: str) -> None:
+def test_an_invalid_bucket_location_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         open_bucket(name)

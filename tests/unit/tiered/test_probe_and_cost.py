@@ -72,7 +72,7 @@ class SmallOnly(MemoryStore):
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, MemoryStore) else "",
 )
-def test_what_a_bucket_can_do_is_found_out(store: MemoryStore, usable: bool, words: str) -> None:
+def test_the_probe_detects_the_capabilities_of_a_bucket(store: MemoryStore, usable: bool, words: str) -> None:
     async def scenario() -> None:
         found = await probe(store, large_bytes=(3 << 20) + 5)
         assert found.usable is usable
@@ -87,7 +87,7 @@ def test_what_a_bucket_can_do_is_found_out(store: MemoryStore, usable: bool, wor
     ("kind", "reason"), [(Kind.UNAVAILABLE, "Unavailable"), (Kind.REFUSED, "AccessDenied")]
 )
 @pytest.mark.parametrize("operation", ["put", "get", "list", "delete"])
-def test_a_bucket_that_is_away_or_says_no_is_reported(kind: Kind, reason: str, operation: str) -> None:
+def test_an_unavailable_or_denying_bucket_is_reported(kind: Kind, reason: str, operation: str) -> None:
     async def scenario() -> None:
         faults = ScriptedFaults([Fault(kind)] * 9, operations=[operation])
         found = await probe(FaultyStore(MemoryStore(), faults))
@@ -97,7 +97,7 @@ def test_a_bucket_that_is_away_or_says_no_is_reported(kind: Kind, reason: str, o
     run(scenario())
 
 
-def test_the_large_upload_is_left_out_unless_asked_for() -> None:
+def test_the_large_upload_is_opt_in() -> None:
     async def scenario() -> None:
         found = await probe(MemoryStore())
         assert found == Capabilities(
@@ -140,7 +140,7 @@ def test_requests_are_counted_as_a_bill_counts_them() -> None:
     run(scenario())
 
 
-def test_what_is_no_answer_is_not_counted_as_one() -> None:
+def test_a_failure_without_a_response_is_not_counted_as_one() -> None:
     async def scenario() -> None:
         faulty = FaultyStore(MemoryStore(), ScriptedFaults([Fault(Kind.UNAVAILABLE)], operations=["get"]))
         store = CountingStore(faulty)

@@ -69,7 +69,7 @@ def test_a_claim_of_unknown_outcome_is_stored_again() -> None:
     assert leader.state.phase is ArchiverPhase.CLAIMING
 
 
-def test_it_loads_the_highest_manifest_below_its_epoch() -> None:
+def test_a_leader_loads_the_highest_manifest_below_its_epoch() -> None:
     leader = Leader()
     for name in (ManifestName(3, 9), ManifestName(4, 1), ManifestName(5, 7), ManifestName(6, 1)):
         leader.bucket[name] = replace(manifest_of(), name=name)
@@ -182,7 +182,7 @@ def test_a_person_may_give_up_what_the_bucket_lost(left: str) -> None:
     assert again.state.phase is ArchiverPhase.READY
 
 
-def test_who_may_not_write_gives_nothing_up() -> None:
+def test_a_read_only_leader_gives_up_no_records() -> None:
     leader = Leader(local=log_of(40, start=20), may_write=False)
     leader.run()
     leader.hear(RaiseLogStart(25))
@@ -263,7 +263,7 @@ def test_a_segment_that_covers_the_end_is_uploaded_whole_and_clipped() -> None:
 # -- write, then look --
 
 
-def test_nothing_is_released_before_the_look() -> None:
+def test_nothing_is_released_before_the_successor_check() -> None:
     leader = Leader(local=log_of(10))
     leader.answer(PutClaim)
     leader.answer(ListManifests)
@@ -291,7 +291,7 @@ def test_a_successor_stops_it(sign: ClaimName | ManifestName) -> None:
     assert leader.asked == []
 
 
-def test_a_failed_look_is_repeated_behind_the_newest_manifest() -> None:
+def test_a_failed_successor_check_is_repeated_after_the_newest_manifest() -> None:
     leader = tiered(10)
     leader.grow(20)
     leader.answer(Upload)
@@ -339,7 +339,7 @@ def test_while_a_manifest_is_written_changes_wait_for_the_next() -> None:
 # -- log start --
 
 
-def test_objects_are_deleted_behind_a_confirmed_manifest_without_them() -> None:
+def test_objects_are_deleted_only_after_a_confirmed_manifest_drops_them() -> None:
     leader = tiered(30)
     first = leader.truth.entries[0].name
     leader.hear(RaiseLogStart(15))
@@ -426,7 +426,7 @@ def test_many_entries_spill_and_come_back_for_retention() -> None:
     assert segments == {part.name for part in leader.truth.parts}
 
 
-def test_retention_may_ask_for_the_first_page() -> None:
+def test_retention_can_request_the_first_page() -> None:
     leader = tiered(10)
     leader.hear(PageNeeded())
     assert leader.asked == [], "there is none"
@@ -444,7 +444,7 @@ def test_retention_may_ask_for_the_first_page() -> None:
     assert leader.truth.parts == leader.truth.entries
 
 
-def test_a_lost_page_is_reported_and_uploads_go_on() -> None:
+def test_a_lost_page_is_reported_and_uploads_continue() -> None:
     count = PAGE_ENTRIES + TAIL_ENTRIES + 1
     leader = tiered(10 * count)
     page = next(part for part in leader.truth.parts if isinstance(part, PageRef))
@@ -510,7 +510,7 @@ def test_a_scrub_that_sees_a_successor_collects_nothing() -> None:
     assert leader.bucket == before
 
 
-def test_a_scrub_that_fails_may_be_asked_for_again() -> None:
+def test_a_failed_scrub_can_be_requested_again() -> None:
     leader = tiered(10)
     leader.hear(ScrubDue())
     leader.hear(ScrubDue())
@@ -628,7 +628,7 @@ def test_a_late_leader_that_finds_only_higher_manifests_is_superseded() -> None:
     assert leader.state.phase is ArchiverPhase.SUPERSEDED
 
 
-def test_answers_to_old_questions_change_nothing() -> None:
+def test_stale_results_change_nothing() -> None:
     leader = tiered(10)
     before = leader.state
     for event in (

@@ -88,7 +88,7 @@ def now() -> float:
         (5, 0),
     ],
 )
-def test_what_is_read_is_what_was_stored(position: int, length: int) -> None:
+def test_reads_return_the_stored_bytes(position: int, length: int) -> None:
     async def scenario() -> None:
         bucket = Bucket(3 * MIB + 500)
         reader = bucket.reader()
@@ -115,7 +115,7 @@ def test_a_cold_read_costs_one_round_trip_and_a_warm_one_none() -> None:
     virtually(scenario)
 
 
-def test_many_who_want_the_same_make_one_request() -> None:
+def test_concurrent_reads_of_one_chunk_share_a_request() -> None:
     async def scenario() -> None:
         bucket = Bucket(MIB)
         reader = bucket.reader()
@@ -147,7 +147,7 @@ def test_the_tail_of_what_was_read_ahead_stays_as_long_as_its_chunk() -> None:
     virtually(scenario)
 
 
-def test_who_stops_waiting_finds_it_next_time() -> None:
+def test_a_timed_out_read_is_cached_for_the_retry() -> None:
     async def scenario() -> None:
         bucket = Bucket(MIB, delay_s=3)
         reader = bucket.reader()
@@ -185,7 +185,7 @@ def test_a_sequential_reader_waits_little(step: int) -> None:
     virtually(scenario)
 
 
-def test_what_is_read_ahead_for_one_reader_is_not_lost_to_what_others_are_done_with() -> None:
+def test_consumed_chunks_do_not_evict_the_read_ahead_of_another_reader() -> None:
     async def scenario() -> None:
         size, step = 12 * MIB, MIB // 4
         bucket = Bucket(size, size, size, size, delay_s=0.05)
@@ -220,7 +220,7 @@ def test_a_reader_that_jumps_about_reads_nothing_ahead() -> None:
     virtually(scenario)
 
 
-def test_at_the_bound_of_waiting_reads_one_is_told_so_and_may_come_again() -> None:
+def test_reads_over_the_queue_limit_are_rejected_and_can_be_retried() -> None:
     async def scenario() -> None:
         bucket = Bucket(60 * MIB, delay_s=5)
         reader = bucket.reader()
@@ -237,7 +237,7 @@ def test_at_the_bound_of_waiting_reads_one_is_told_so_and_may_come_again() -> No
     virtually(scenario)
 
 
-def test_a_failure_reaches_everybody_who_waits_and_is_not_kept() -> None:
+def test_a_failure_reaches_all_waiters_and_is_not_cached() -> None:
     async def scenario() -> None:
         bucket = Bucket(MIB)
         bucket.store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)] * 2, operations=["get"])
@@ -254,7 +254,7 @@ def test_a_failure_reaches_everybody_who_waits_and_is_not_kept() -> None:
     virtually(scenario)
 
 
-def test_an_object_that_is_gone_is_said_to_be() -> None:
+def test_a_missing_object_is_reported() -> None:
     async def scenario() -> None:
         bucket = Bucket(MIB)
         bucket.memory.objects.clear()
@@ -366,7 +366,7 @@ def test_a_sequential_reader_does_not_write_what_it_reads_to_the_disk(tmp_path: 
 
 
 @pytest.mark.parametrize("readers", [1, 3])
-def test_nor_do_readers_that_are_as_fast_as_the_bucket(tmp_path: Path, readers: int) -> None:
+def test_fast_readers_do_not_write_to_the_disk_cache(tmp_path: Path, readers: int) -> None:
     async def scenario() -> None:
         bucket = Bucket(*[30 * MIB] * readers)
         disk = DiskCache(tmp_path / "cache", 100 * MIB, in_thread=inline)
@@ -413,7 +413,7 @@ def test_closing_ends_what_is_under_way() -> None:
         {"memory_bytes": 7 * MIB},
     ],
 )
-def test_a_configuration_that_cannot_keep_its_bounds_is_refused(options: dict[str, int]) -> None:
+def test_a_configuration_that_cannot_keep_its_bounds_is_rejected(options: dict[str, int]) -> None:
     chosen = {"memory_bytes": 16 * MIB, "chunk_bytes": MIB, "max_requests": 4} | options
     with pytest.raises(ValueError, match=r"."):
         RemoteReader(MemoryStore(), ReaderConfig(**chosen))

@@ -128,7 +128,7 @@ def test_a_second_run_copies_nothing_but_what_is_damaged() -> None:
 
 
 @pytest.mark.parametrize("calls", range(0, 24, 3))
-def test_an_interrupted_restore_goes_on_where_it_was(calls: int) -> None:
+def test_an_interrupted_restore_resumes(calls: int) -> None:
     inner = lost_cluster()
     faults = [*[None] * calls, Fault(Kind.UNAVAILABLE)]
     store = FaultyStore(inner, ScriptedFaults(faults, operations=("put", "copy", "get")))
@@ -162,7 +162,7 @@ def test_where_the_server_cannot_copy_objects_go_through_here() -> None:
     assert verified(store).damaged == 0
 
 
-def test_a_refusal_for_another_reason_is_told() -> None:
+def test_other_copy_rejections_are_raised() -> None:
     class Forbids(Watched):
         async def copy(self, source: ObjectInfo, key: str) -> None:
             raise Rejected("AccessDenied", "copy: AccessDenied")
@@ -187,7 +187,7 @@ def test_damage_of_the_old_object_is_found(can_copy: bool) -> None:
         restore(store)
 
 
-def test_a_copy_that_is_not_whole_is_told() -> None:
+def test_an_incomplete_copy_is_detected() -> None:
     class Tears(Watched):
         async def copy(self, source: ObjectInfo, key: str) -> None:
             await super().copy(source, key)

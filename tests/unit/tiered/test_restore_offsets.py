@@ -103,7 +103,7 @@ def test_offsets_are_clamped_to_the_restored_end_and_counted() -> None:
     assert [snapshot.partition for snapshot in plan.snapshots] == [0, 1, 2, 3]
 
 
-def test_groups_go_where_the_new_cluster_looks_for_them() -> None:
+def test_groups_are_assigned_to_the_coordinator_partitions_of_the_new_cluster() -> None:
     store = fill(partitions=3)
     asyncio.run(put_offsets(store, 0, {name: {("orders", 0): 1} for name in "abcdefg"}))
     for snapshot in planned(store).snapshots:
@@ -147,7 +147,7 @@ def test_a_bucket_without_committed_offsets_restores_none() -> None:
     assert planned(asyncio.run(work())) == OffsetsPlan()
 
 
-def test_damaged_snapshots_and_doubtful_topics_stand_in_the_way() -> None:
+def test_corrupt_snapshots_and_ambiguous_topics_block_the_restore() -> None:
     store = fill()
     asyncio.run(put_offsets(store, 0, {"g": {("orders", 0): 5}}))
     key = next(key for key in store.objects if key.endswith(".offsets"))

@@ -110,7 +110,7 @@ def test_pages_are_carried_over_byte_by_byte() -> None:
     assert len(partition.copies) == 4
 
 
-def test_what_lies_below_the_log_start_is_left_behind() -> None:
+def test_records_below_the_log_start_are_not_copied() -> None:
     for paged, left in ((0, 2), (2, 2), (3, 4)):
         store = MemoryStore()
         fill(store, log_start=42, paged=paged)
@@ -121,7 +121,7 @@ def test_what_lies_below_the_log_start_is_left_behind() -> None:
         check(partition.manifest)
 
 
-def test_a_partition_whose_records_are_all_deleted_goes_on_where_it_was() -> None:
+def test_a_fully_deleted_partition_keeps_its_offsets() -> None:
     store = MemoryStore()
     fill(store, log_start=95, high_watermark=99)
     partition = plan(read(store)).topics[0].partitions[1]
@@ -186,7 +186,7 @@ def test_deleted_and_unwanted_topics_are_skipped() -> None:
     assert plan(found, "nothing").problems == ("there is no topic nothing in the bucket",)
 
 
-def test_two_topics_of_one_name_have_to_be_told_apart() -> None:
+def test_two_topics_of_one_name_need_an_explicit_choice() -> None:
     found = [bare(named("a", 1)), bare(named("a", 2)), bare(named("b", 3))]
     result = plan(found)
     assert result.topics == ()
@@ -214,7 +214,7 @@ def test_records_of_a_topic_whose_tiering_was_switched_off_can_be_read_again() -
     assert (empty.partitions, empty.manifest.config) == ((), {"remote.storage.enable": "false"})
 
 
-def test_what_cannot_be_read_stands_in_the_way_unless_it_is_left_out() -> None:
+def test_an_unreadable_topic_blocks_the_plan_unless_it_is_skipped() -> None:
     store = MemoryStore()
     fill(store)
     virtual_run.run(put_topic(store, named("other"), 1))

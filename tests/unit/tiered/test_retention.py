@@ -50,16 +50,16 @@ def test_entries_go_by_size_and_what_stays_is_at_least_the_limit() -> None:
         assert remote_retention(three(1, 2, 3), 0, 0, Policy(retention_bytes=limit)).log_start == log_start
 
 
-def test_local_bytes_behind_the_end_count() -> None:
+def test_local_bytes_after_the_uploaded_end_count() -> None:
     assert remote_retention(three(1, 2, 3), 150, 0, Policy(retention_bytes=300)).log_start == 10
 
 
-def test_what_is_below_the_log_start_counts_no_more() -> None:
+def test_bytes_below_the_log_start_do_not_count() -> None:
     manifest = apply(three(1, 2, 3), LogStartRaised(10))
     assert remote_retention(manifest, 0, 0, Policy(retention_bytes=200)).log_start == 10
 
 
-def test_a_clipped_entry_counts_with_what_it_stands_for() -> None:
+def test_a_clipped_entry_counts_only_its_own_range() -> None:
     manifest = manifest_of(entry(0, 10, log_bytes=100), entry(10, 12, base=0, log_bytes=110, position=100))
     assert remote_retention(manifest, 0, 0, Policy(retention_bytes=100)).log_start == 0
 

@@ -80,7 +80,7 @@ def test_a_storm_is_outlasted_and_the_store_is_left_alone_between() -> None:
 
 
 @pytest.mark.parametrize("kind", [Kind.UNAVAILABLE, Kind.STALLED])
-def test_a_bucket_that_is_away_is_given_up_at_the_deadline(kind: Kind) -> None:
+def test_an_unavailable_bucket_fails_at_the_deadline(kind: Kind) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         _, store = stores([Fault(kind, 1e6)] * 1000)
@@ -98,7 +98,7 @@ def test_waits_grow_and_are_bounded() -> None:
 
 
 @pytest.mark.parametrize(("kind", "error"), [(Kind.REFUSED, Rejected)])
-def test_a_refusal_is_not_tried_again(kind: Kind, error: type[Exception]) -> None:
+def test_a_rejection_is_not_retried(kind: Kind, error: type[Exception]) -> None:
     async def scenario() -> None:
         _, store = stores([Fault(kind)])
         with pytest.raises(error):
@@ -112,7 +112,7 @@ def test_a_refusal_is_not_tried_again(kind: Kind, error: type[Exception]) -> Non
     virtually(scenario)
 
 
-def test_a_conditional_put_whose_answer_was_lost_knows_its_own_object() -> None:
+def test_a_conditional_put_with_a_lost_response_recognizes_its_own_object() -> None:
     async def scenario() -> None:
         data = pattern(3 << 20)
         memory, store = stores([Fault(Kind.LOST_ANSWER)], ["put"])
@@ -123,7 +123,7 @@ def test_a_conditional_put_whose_answer_was_lost_knows_its_own_object() -> None:
 
 
 @pytest.mark.parametrize("theirs", [b"xxxx", b"longer than ours", pattern(3 << 20)[:-1] + b"?"])
-def test_a_conditional_put_that_lost_says_so_also_after_a_lost_answer(theirs: bytes) -> None:
+def test_a_conditional_put_reports_a_conflict_after_a_lost_response(theirs: bytes) -> None:
     async def scenario() -> None:
         ours = pattern(3 << 20) if len(theirs) > 100 else b"ours"
         for faults in ([], [Fault(Kind.UNAVAILABLE)], [Fault(Kind.LOST_ANSWER)]):
@@ -159,7 +159,7 @@ def test_a_server_may_cut_the_connection_instead_of_saying_that_the_key_is_taken
     virtually(scenario)
 
 
-def test_a_list_goes_on_behind_what_it_gave() -> None:
+def test_a_retried_list_resumes_after_its_last_key() -> None:
     async def scenario() -> None:
         memory, store = stores([Fault(Kind.DAMAGED)] * 4)
         memory.objects |= {f"k/{number:03}": b"x" for number in range(100)}

@@ -65,7 +65,7 @@ def mapped(error: BaseException) -> ObjectStoreError:
         ("KeyTooLongError", 400, InvalidKey),
     ],
 )
-def test_an_answer_becomes(code: str, status: int, kind: type[ObjectStoreError]) -> None:
+def test_error_responses_map_to_store_errors(code: str, status: int, kind: type[ObjectStoreError]) -> None:
     error = mapped(client_error(code, status, "words of  the\nserver"))
     assert type(error) is kind
     if isinstance(error, Rejected):
@@ -98,18 +98,18 @@ def test_a_store_says_how_long_it_wants_to_be_left_alone() -> None:
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else value.__name__,
 )
-def test_a_failure_below_http_becomes(error: Exception, kind: type[ObjectStoreError]) -> None:
+def test_transport_failures_map_to_store_errors(error: Exception, kind: type[ObjectStoreError]) -> None:
     assert type(mapped(error)) is kind
 
 
-def test_a_long_speech_is_cut() -> None:
+def test_a_long_error_message_is_truncated() -> None:
     assert (
         len(str(mapped(client_error("AccessDenied", 403, "no " * 10_000)))) < MAX_SERVER_MESSAGE_CHARS + 100
     )
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ZeroDivisionError(), Rejected("r", "m")])
-def test_what_is_not_foreign_passes(error: BaseException) -> None:
+def test_other_exceptions_pass_through(error: BaseException) -> None:
     with pytest.raises(type(error)) as raised, foreign_errors("get", "a"):
         raise error
     assert raised.value is error
@@ -123,7 +123,7 @@ def test_a_bucket_is_named_by_a_url() -> None:
 
 
 @pytest.mark.parametrize("url", ["", "b", "http://b", "s3://", "s3:///p", "s3://b//p", "s3://b/../c"])
-def test_a_url_that_names_no_bucket_is_refused(url: str) -> None:
+def test_a_url_that_names_no_bucket_is_rejected(url: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         S3Config.of_url(url)
 

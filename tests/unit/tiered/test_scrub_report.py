@@ -36,12 +36,12 @@ def look(*names: Name, paged: int = 0) -> dict[Name, Leftover]:
     return {one.name: one for one in leftovers(*asyncio.run(work()))}
 
 
-def test_of_a_tidy_partition_nothing_is_left_over() -> None:
+def test_a_clean_partition_has_no_leftovers() -> None:
     assert look() == {}
     assert look(paged=2) == {}
 
 
-def test_what_lower_epochs_left_is_for_the_leader_to_collect() -> None:
+def test_leftovers_of_lower_epochs_can_be_collected() -> None:
     names = (ClaimName(2), ManifestName(3, 9), SegmentName(20, 3, UUID(int=7)), PageName(0, 3, UUID(int=8)))
     found = look(*names)
     assert set(found) == set(names)
@@ -49,7 +49,7 @@ def test_what_lower_epochs_left_is_for_the_leader_to_collect() -> None:
     assert found[names[0]].size == 4
 
 
-def test_what_may_be_published_yet_waits() -> None:
+def test_objects_that_may_still_be_published_are_deferred() -> None:
     own, later = SegmentName(60, 4, UUID(int=7)), SegmentName(60, 6, UUID(int=8))
     found = look(own, later, ClaimName(6), ManifestName(4, 3))
     assert "a later epoch than 4" in found[own].waits_for

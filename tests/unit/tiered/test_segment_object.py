@@ -165,6 +165,6 @@ def test_a_log_that_cannot_be_read_makes_no_object() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_refused(data: bytes) -> None:
+def test_noise_is_rejected(data: bytes) -> None:
     with pytest.raises(FormatError):
         verify_segment(PartsSource([data]))

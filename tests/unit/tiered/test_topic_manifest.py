@@ -54,7 +54,7 @@ def test_the_bytes_never_change() -> None:
 
 @examples(60)
 @given(MANIFESTS)
-def test_what_is_encoded_is_decoded_again(manifest: TopicManifest) -> None:
+def test_topic_manifests_round_trip(manifest: TopicManifest) -> None:
     data = encode_topic_manifest(manifest)
     assert decode_topic_manifest(data) == manifest
     assert encode_topic_manifest(decode_topic_manifest(data)) == data
@@ -88,7 +88,7 @@ def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
     ],
     ids=str,
 )
-def test_fields_that_cannot_be_are_refused(change: dict[str, object], problem: str) -> None:
+def test_fields_that_cannot_be_are_rejected(change: dict[str, object], problem: str) -> None:
     fields = orjson.loads(encode_topic_manifest(MANIFEST)[16:])
     with pytest.raises(FormatError, match=problem):
         decode_topic_manifest(seal(MAGIC, 1, orjson.dumps(fields | change)))
@@ -100,17 +100,17 @@ def test_fields_that_cannot_be_are_refused(change: dict[str, object], problem: s
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{", b"{}", b"\xff"])
-def test_bodies_that_are_no_objects_are_refused(body: bytes) -> None:
+def test_bodies_that_are_no_objects_are_rejected(body: bytes) -> None:
     with pytest.raises(FormatError):
         decode_topic_manifest(seal(MAGIC, 1, body))
 
 
-def test_a_later_version_is_refused() -> None:
+def test_a_later_version_is_rejected() -> None:
     with pytest.raises(UnsupportedVersion, match="SLTM of version 3"):
         decode_topic_manifest(seal(MAGIC, 3, b"{}"))
 
 
-def test_what_changes_from_writer_to_writer_is_no_change_of_the_topic() -> None:
+def test_writer_specific_fields_do_not_change_the_definition() -> None:
     later = replace(MANIFEST, name=TopicManifestName(9, 9), topic_epoch=12, written_at_ms=1)
     assert same_definition(later, MANIFEST)
     changes: list[dict[str, Any]] = [
@@ -125,7 +125,7 @@ def test_what_changes_from_writer_to_writer_is_no_change_of_the_topic() -> None:
         assert not same_definition(replace(later, **change), MANIFEST)
 
 
-def test_nothing_stands_above_a_final_tombstone() -> None:
+def test_a_final_tombstone_sorts_after_every_manifest() -> None:
     final = final_tombstone(TOPIC)
     assert final.deleted_at_ms is not None
     assert final.name >= TopicManifestName(MAX_EPOCH, MAX_SEQUENCE)

@@ -49,7 +49,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
     asyncio.run(test)
 
 
-def test_of_a_purged_topic_only_the_final_tombstone_stays() -> None:
+def test_only_the_final_tombstone_of_a_purged_topic_stays() -> None:
     async def test() -> None:
         store = MemoryStore()
         fill(store, TOPIC)
@@ -100,7 +100,7 @@ def test_a_topic_that_was_never_in_the_bucket_is_not_brought_there() -> None:
     run(test())
 
 
-def test_what_lands_late_goes_the_next_time_and_brings_nothing_back() -> None:
+def test_late_writes_are_swept_next_time_and_do_not_revive_the_topic() -> None:
     async def test() -> None:
         store = MemoryStore()
         fill(store, TOPIC)

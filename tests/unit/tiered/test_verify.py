@@ -181,7 +181,7 @@ def test_manifests_that_cannot_be_read_are_damage(at: int) -> None:
         store.objects[key] = whole
 
 
-def test_what_a_successor_changed_meanwhile_is_looked_at_again() -> None:
+def test_concurrent_changes_by_a_successor_are_rechecked() -> None:
     """The manifest that was listed names objects that its successor has given up, and deleted."""
 
     class Racing(MemoryStore):
@@ -229,7 +229,7 @@ def test_deleted_topics_and_those_without_a_manifest_are_noted() -> None:
     assert totals.damaged == 0
 
 
-def test_only_what_is_asked_for_is_looked_at() -> None:
+def test_only_the_requested_topic_is_verified() -> None:
     store, _ = bucket()
     store.objects[key_of(store, 0)] = b"short"
 

@@ -31,11 +31,11 @@ def findings() -> BucketFindings:
     return BucketFindings(AGE_MS, 100.0, NOW_MS)
 
 
-def test_nothing_is_said_before_the_bucket_was_tried() -> None:
+def test_the_report_is_empty_before_the_first_probe() -> None:
     assert findings().report(None, "free") == StorageReport()
 
 
-def test_what_it_can_do_is_said() -> None:
+def test_the_report_includes_the_capabilities_of_the_bucket() -> None:
     found = findings()
     assert found.report(WORKS, "throttled") == StorageReport(
         bucket="Ready", conditional_writes=True, producers="throttled"
@@ -44,7 +44,7 @@ def test_what_it_can_do_is_said() -> None:
     assert found.report(broken, "free") == StorageReport(bucket="AccessDenied", message="no")
 
 
-def test_a_bucket_is_away_once_it_was_asked_and_back_with_its_next_answer() -> None:
+def test_a_bucket_is_unavailable_after_a_failed_ping_until_its_next_response() -> None:
     found = findings()
     found.record_responses(7, 105.0, NOW_MS + 5_000)
     found.record_responses(7, 130.0, NOW_MS + 30_000)

@@ -175,7 +175,7 @@ def test_scrubs_come_by_the_clock() -> None:
     run(test)
 
 
-def test_the_newest_snapshot_of_group_offsets_is_found_or_said_why_not() -> None:
+def test_the_newest_offsets_snapshot_is_loaded_or_an_error_is_raised() -> None:
     async def test() -> None:
         world = World(led())
         offsets = cast("Any", SimpleNamespace(topic="o", topic_id=UUID(int=8).bytes, index=4))

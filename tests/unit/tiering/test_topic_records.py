@@ -61,7 +61,7 @@ def recorded(*sets: PartitionSet, purged: tuple[UUID, ...] = ()) -> dict[UUID, T
     return topics_to_record(sets, purged, 0, "i")
 
 
-def test_a_topic_is_described_by_who_was_given_its_first_partition() -> None:
+def test_the_leader_of_the_first_partition_records_the_topic() -> None:
     assert recorded(ORDERS) == {
         TOPIC_ID: TopicManifest(
             topic="orders",
@@ -215,7 +215,7 @@ def test_a_topic_is_deleted_and_brought_back() -> None:
     scenario(test)
 
 
-def test_what_a_deposed_leader_sent_is_never_the_newest() -> None:
+def test_a_manifest_of_a_deposed_leader_is_never_the_newest() -> None:
     """Nothing changed between its epoch and this one; still this one writes first thing."""
 
     async def test(world: World) -> None:
@@ -249,7 +249,7 @@ def test_no_name_is_used_twice_whatever_comes_and_goes() -> None:
     scenario(test)
 
 
-def test_while_the_bucket_is_away_nothing_is_forgotten() -> None:
+def test_pending_manifests_survive_a_bucket_outage() -> None:
     async def test(world: World) -> None:
         others = [slice_of(OURS, topic=f"t{n}", topic_id=UUID(int=100 + n)) for n in range(20)]
         world.store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)] * 50 + [None] * 999, operations=("put",))
@@ -288,7 +288,7 @@ def test_older_manifests_that_could_not_be_collected_go_with_the_next() -> None:
     scenario(test)
 
 
-def test_nothing_more_is_said_of_a_purged_topic() -> None:
+def test_no_manifest_is_written_for_a_purged_topic() -> None:
     async def test(world: World) -> None:
         world.purge(TOPIC_ID)
         world.see(transitions.mark_deleting(ORDERS, DELETED_AT))

@@ -146,7 +146,7 @@ def test_a_failure_is_counted_and_tried_again_later() -> None:
     scenario(test)
 
 
-def test_who_comes_after_goes_on_and_whose_turn_it_is_not_does_nothing() -> None:
+def test_only_the_responsible_broker_sweeps_and_its_successor_resumes() -> None:
     async def test(world: World) -> None:
         other = world.of_broker(1)
         world.purge(FIRST)

@@ -57,7 +57,7 @@ def test_version_0_is_read() -> None:
     assert decode_value(ongoing) == _ONGOING
 
 
-def test_other_records_are_passed_over_and_broken_ones_refused() -> None:
+def test_other_records_are_passed_over_and_broken_ones_rejected() -> None:
     assert decode_key(b"\x00\x01whatever") is None
     with pytest.raises(DecodeError):
         decode_key(b"\x00\x00\x00\x09short")
@@ -68,7 +68,7 @@ def test_other_records_are_passed_over_and_broken_ones_refused() -> None:
 
 
 @given(st.binary(max_size=80))
-def test_no_bytes_do_worse_than_to_be_refused(data: bytes) -> None:
+def test_no_bytes_do_worse_than_to_be_rejected(data: bytes) -> None:
     for decode in (decode_key, decode_value, lambda rest: decode_value(b"\x00\x01" + rest)):
         try:
             decode(data)

@@ -41,7 +41,7 @@ def test_partitions_that_are_added_twice_are_written_once() -> None:
     assert len(driver.log) == before
 
 
-def test_who_comes_while_a_step_is_on_its_way_comes_again() -> None:
+def test_requests_during_a_pending_transition_get_concurrent_transactions() -> None:
     driver = Driver()
     producer = driver.begun(A)
     driver.auto_commit = False
@@ -90,14 +90,14 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(ve
     assert driver.end(producer, version=version)[0] is ErrorCode.PRODUCER_FENCED
 
 
-def test_a_producer_may_not_ask_for_more_time_than_there_is() -> None:
+def test_a_timeout_above_the_maximum_is_rejected() -> None:
     driver = Driver(TransactionConfig(max_timeout_ms=1000))
     for timeout_ms in (1001, 0, -5):
         assert driver.init(timeout_ms=timeout_ms) == (ErrorCode.INVALID_TRANSACTION_TIMEOUT, -1, -1)
     assert driver.init(timeout_ms=1000)[0] is NONE
 
 
-def test_unknown_producers_are_told_so() -> None:
+def test_unknown_producers_are_rejected() -> None:
     driver = Driver()
     stranger = ProducerEpoch(5, 0)
     assert driver.add(stranger, A) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
@@ -174,7 +174,7 @@ def test_with_version_2_a_producer_may_abort_what_no_partition_has_seen() -> Non
     assert driver.decided == []
 
 
-def test_a_producer_whose_epochs_are_used_up_goes_on_with_a_new_id() -> None:
+def test_a_producer_gets_a_new_id_when_its_epochs_are_exhausted() -> None:
     driver = Driver()
     driver.know("x", Transaction(7, epoch=LAST_CLIENT_EPOCH - 1, timeout_ms=60_000))
     producer = ProducerEpoch(7, LAST_CLIENT_EPOCH - 1)
@@ -194,7 +194,7 @@ def test_a_producer_whose_epochs_are_used_up_goes_on_with_a_new_id() -> None:
 # -- InitProducerId of a producer that goes on (KIP-360) ---------------------------------------------------------------
 
 
-def test_a_producer_goes_on_after_an_error_unless_another_one_came() -> None:
+def test_a_producer_can_bump_its_epoch_unless_it_was_fenced() -> None:
     driver = Driver()
     _, producer_id, _ = driver.init()
     mine = ProducerEpoch(producer_id, 0)
@@ -205,7 +205,7 @@ def test_a_producer_goes_on_after_an_error_unless_another_one_came() -> None:
     assert driver.init(expected=ProducerEpoch(7, 0))[0] is ErrorCode.PRODUCER_FENCED
 
 
-def test_who_was_replaced_does_not_end_what_its_successor_began() -> None:
+def test_a_fenced_producer_cannot_end_the_transaction_of_its_successor() -> None:
     driver = Driver()
     _, producer_id, epoch = driver.init()
     successor = driver.begun(A)
@@ -241,7 +241,7 @@ def test_no_client_learns_the_epoch_that_only_fences() -> None:
 
 
 @pytest.mark.parametrize("commit", [True, False])
-def test_what_is_decided_goes_on_with_the_next_coordinator_until_every_marker_is_there(commit: bool) -> None:
+def test_the_next_coordinator_completes_a_prepared_transaction(commit: bool) -> None:
     driver = Driver()
     producer = driver.begun(A, B)
     driver.end(producer, commit=commit)
@@ -257,7 +257,7 @@ def test_what_is_decided_goes_on_with_the_next_coordinator_until_every_marker_is
     assert driver.decided == []
 
 
-def test_what_is_not_decided_times_out_with_the_next_coordinator() -> None:
+def test_the_next_coordinator_times_out_an_ongoing_transaction() -> None:
     driver = Driver()
     producer = driver.begun(A)
     driver.auto_commit = False
@@ -341,14 +341,14 @@ def test_transactions_are_described_and_listed() -> None:
     assert names(open_for_ms=5000) == []
 
 
-def test_a_name_that_no_record_can_hold_is_refused() -> None:
+def test_a_name_that_no_record_can_hold_is_rejected() -> None:
     driver = Driver()
     assert driver.init("ü" * 20_000)[0] is ErrorCode.INVALID_REQUEST
     assert driver.init("x" * 32_767)[0] is NONE
     assert driver.shard.name_characters == 32_767
 
 
-def test_names_that_nobody_uses_are_forgotten_and_open_transactions_are_not() -> None:
+def test_idle_transactional_ids_expire_unless_a_transaction_is_open() -> None:
     config = TransactionConfig(id_expiration_ms=7_200_000, expiry_check_interval_ms=3_600_000)
     driver = Driver(config)
     for number in range(1200):

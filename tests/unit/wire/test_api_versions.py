@@ -93,7 +93,7 @@ def test_every_truncation_is_a_decode_error() -> None:
 
 
 @pytest.mark.parametrize("version", [-1, 5, 99, 32767])
-def test_an_unknown_version_is_answered_in_version_0_with_the_whole_list(version: int) -> None:
+def test_an_unknown_version_gets_the_full_list_in_version_0(version: int) -> None:
     ranges = Registry(ApiKey).ranges
     software = decode_api_versions(memoryview(b"anything"), 0, version)
     frame = build_api_versions_response(version, 5, software, ranges)
@@ -103,7 +103,7 @@ def test_an_unknown_version_is_answered_in_version_0_with_the_whole_list(version
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_known_version_is_answered_with_the_list_and_without_claims(version: int) -> None:
+def test_a_known_version_gets_the_list_without_features(version: int) -> None:
     answer = oracle.read_response(
         18, version, build_api_versions_response(version, 5, CLIENT, Registry(ApiKey).ranges)
     )
@@ -132,7 +132,7 @@ def test_usual_names_are_valid(name: str) -> None:
     assert is_valid_software(ClientSoftware(name, "v2.3.0-RC1"))
 
 
-def test_the_header_of_the_answer_is_always_version_0() -> None:
+def test_the_response_header_is_always_version_0() -> None:
     for version in VERSIONS:
         frame = build_api_versions_response(version, 0x01020304, CLIENT, ())
         assert struct.unpack_from(">iih", frame) == (len(frame) - 4, 0x01020304, 0)

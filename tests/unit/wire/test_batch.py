@@ -40,7 +40,7 @@ def by_aiokafka(batch: bytes) -> list[Record]:
 
 
 @given(RECORDS, st.integers(0, 2**50), CODECS)
-def test_what_we_build_we_and_aiokafka_read(
+def test_our_batches_are_readable_by_us_and_aiokafka(
     records: list[Record], base_offset: int, codec: Compression
 ) -> None:
     batch = build_batch(records, base_offset=base_offset, compression=codec)
@@ -110,7 +110,7 @@ def test_log_append_time_holds_for_every_record() -> None:
 
 
 @given(st.integers(0, 200))
-def test_any_changed_byte_behind_the_checksum_is_noticed(position: int) -> None:
+def test_any_changed_byte_after_the_checksum_is_detected(position: int) -> None:
     batch = bytearray(build_batch([Record(value=bytes(200))]))
     batch[b.ATTRIBUTES_OFFSET + position] ^= 0x40
     assert not b.crc_ok(memoryview(batch))
@@ -137,7 +137,7 @@ def test_compacted_batches_keep_gaps_and_their_end() -> None:
 @pytest.mark.parametrize(
     ("records", "last"), [([Record(4)], None), ([Record(6), Record(6)], None), ([Record(9)], 8), ([], 4)]
 )
-def test_offsets_out_of_order_are_refused(records: list[Record], last: int | None) -> None:
+def test_offsets_out_of_order_are_rejected(records: list[Record], last: int | None) -> None:
     with pytest.raises(ValueError, match=r"offset|cannot end"):
         build_batch(records, base_offset=5, last_offset=last)
 
@@ -206,7 +206,7 @@ def test_headers_that_lie_are_decode_errors(fields: dict[str, int]) -> None:
 
 
 @pytest.mark.parametrize("codec", [c for c in Compression if c])
-def test_bombs_are_refused(codec: Compression) -> None:
+def test_bombs_are_rejected(codec: Compression) -> None:
     batch = build_batch([Record(value=bytes(1 << 22))], compression=codec)
     assert len(batch) < 1 << 18
     assert len(next(iter_records(batch)).value or b"") == 1 << 22

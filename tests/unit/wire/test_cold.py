@@ -128,7 +128,7 @@ def test_fields_that_a_version_lacks_are_dropped() -> None:
         {"throttle_time": "soon"},
     ],
 )
-def test_what_does_not_fit_the_schema_is_named(body: dict[str, Any]) -> None:
+def test_a_schema_mismatch_names_the_message(body: dict[str, Any]) -> None:
     with pytest.raises(EncodeError, match="find_coordinator response version 6"):
         cold.encode_response(ApiKey.FIND_COORDINATOR, 6, 5, body)
 
@@ -149,7 +149,7 @@ def test_arrays_that_clients_iterate_over_are_never_null() -> None:
         cold.encode_response(19, 7, 5, {"topics": [topic | {"configs": None}]})
 
 
-def test_values_are_taken_in_every_shape_that_handlers_have() -> None:
+def test_the_encoder_accepts_every_value_type_that_handlers_use() -> None:
     topic_id = uuid.UUID(int=7)
     for value in (topic_id, topic_id.bytes):
         frame = cold.encode_response(19, 7, 5, {"topics": [{"name": "t", "topic_id": value}]})

@@ -101,7 +101,7 @@ def test_every_truncation_is_a_decode_error(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [4, 12])
-def test_absurd_counts_are_refused_before_anything_is_allocated(version: int) -> None:
+def test_absurd_counts_are_rejected_before_anything_is_allocated(version: int) -> None:
     start = bytes(25 if version >= 7 else 17)
     count = b"\xff\xff\xff\xff\x0f" if version >= 12 else b"\x7f\xff\xff\xff"
     with pytest.raises(DecodeError, match="more than"):
@@ -237,7 +237,7 @@ def test_records_of_every_length_of_a_varint(size: int) -> None:
     assert joined(parts) == kio_response(12, 0, 0, topics, 0, ())
 
 
-def test_what_does_not_fit_the_version_is_our_bug() -> None:
+def test_unencodable_values_raise_encode_error() -> None:
     wrong: list[tuple[int, str | bytes]] = [(13, "name"), (12, bytes(16)), (4, bytes(16))]
     for version, key in wrong:
         with pytest.raises(EncodeError):

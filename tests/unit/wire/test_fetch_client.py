@@ -103,7 +103,7 @@ def test_requests_equal_kio_byte_for_byte_and_our_leader_reads_them(
     assert request.isolation_level == 0
 
 
-def test_what_is_no_replica_is_left_out_as_the_schema_says() -> None:
+def test_the_default_replica_state_is_omitted() -> None:
     fields: dict[str, Any] = {
         "max_wait_ms": 0,
         "min_bytes": 0,
@@ -130,7 +130,7 @@ def test_what_is_no_replica_is_left_out_as_the_schema_says() -> None:
         {"forgotten": [(bytes(17), [0])]},
     ],
 )
-def test_what_does_not_fit_is_our_bug(wrong: dict[str, Any]) -> None:
+def test_unencodable_values_raise_encode_error(wrong: dict[str, Any]) -> None:
     fields: dict[str, Any] = {
         "replica_id": 1,
         "replica_epoch": 1,
@@ -216,7 +216,7 @@ def body_of(parts: list[Any]) -> memoryview:
     session=INT32,
     endpoints=ENDPOINTS,
 )
-def test_what_our_leader_answers_is_read(
+def test_responses_of_our_leader_are_decoded(
     version: int, topics: Any, error: int, session: int, endpoints: Any
 ) -> None:
     body = body_of(encode_fetch_response(version, 7, error, session, topics, 3, endpoints))
@@ -278,7 +278,7 @@ def test_a_tag_that_is_longer_than_its_struct_is_a_decode_error() -> None:
             decode_fetch_response(body, 16)
 
 
-def test_what_a_leader_says_of_the_bucket_comes_through() -> None:
+def test_tier_updates_round_trip() -> None:
     news = TierUpdate(1 << 40, 12, "x/00000000000000000012-0000000003-a.seg")
     start = TierStart(1 << 40, ((3, 0), (7, 1 << 33)), b"a producer snapshot" * 20)
     rows = [
@@ -300,20 +300,20 @@ def test_what_a_leader_says_of_the_bucket_comes_through() -> None:
 @pytest.mark.parametrize(
     "start", [b"", bytes(11), bytes(8) + b"\xff\xff\xff\xff", bytes(8) + b"\0\0\0\x02" + bytes(12)]
 )
-def test_a_beginning_that_cannot_be_read_is_refused(start: bytes) -> None:
+def test_a_beginning_that_cannot_be_read_is_rejected(start: bytes) -> None:
     field = bytes(16) + b"\x01" + b"\x01\0" + bytes([len(start)]) + start
     with pytest.raises(DecodeError):
         _read_tier(memoryview(field))
 
 
 @pytest.mark.parametrize("count", [b"\xff\xff\xff\xff\x0f", b"\xc1\x9a\x0c", b"\0"])
-def test_absurd_counts_are_refused_before_anything_is_allocated(count: bytes) -> None:
+def test_absurd_counts_are_rejected_before_anything_is_allocated(count: bytes) -> None:
     for start in (bytes(10), bytes(10) + b"\x02" + bytes(16)):
         with pytest.raises(DecodeError, match=r"more than|null"):
             decode_fetch_response(memoryview(start + count + bytes(MAX_PARTITIONS)), 17)
 
 
-def test_absurd_lengths_of_records_are_refused() -> None:
+def test_absurd_lengths_of_records_are_rejected() -> None:
     start = bytes(10) + b"\x02" + bytes(16) + b"\x02" + bytes(30) + b"\0" + bytes(4)
     decode_fetch_response(memoryview(start + b"\x03ab\0\0\0"), 15)
     for length in (b"\x07", b"\xff\xff\xff\xff\x0f"):

@@ -61,7 +61,7 @@ def test_every_truncation_is_a_decode_error(version: int) -> None:
 
 
 @pytest.mark.parametrize(("version", "start"), [(1, b"\x00\x10\x00\x00"), (9, b"\x81\x80\x40")])
-def test_absurd_counts_are_refused(version: int, start: bytes) -> None:
+def test_absurd_counts_are_rejected(version: int, start: bytes) -> None:
     with pytest.raises(DecodeError, match="topics in one request"):
         decode_metadata(memoryview(start + bytes(MAX_TOPICS * 20)), 0, version)
 
@@ -159,7 +159,7 @@ def test_responses_of_every_version_equal_kio_byte_for_byte(
     assert with_correlation_id(encode(cached, 1), 77) == expected
 
 
-def test_what_does_not_fit_is_our_bug() -> None:
+def test_unencodable_values_raise_encode_error() -> None:
     good = MetadataTopic(0, "t", bytes(16), is_internal=False, partitions=[])
     for bad in (good._replace(topic_id=b"short"), good._replace(error_code=99999)):
         with pytest.raises(EncodeError):

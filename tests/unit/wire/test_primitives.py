@@ -74,13 +74,13 @@ def test_a_tag_may_appear_once() -> None:
 @pytest.mark.parametrize(
     "data", [b"\xff\xff\xff\xff\x10", b"\xff\xff\xff\xff\xff\x00", b"\x80\x80\x80\x80\x80\x01"]
 )
-def test_varints_of_more_than_32_bits_are_refused(data: bytes) -> None:
+def test_varints_of_more_than_32_bits_are_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         p.read_uvarint(data, 0)
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 10 + b"\x00", b"\xff" * 9 + b"\x02"])
-def test_varlongs_of_more_than_64_bits_are_refused(data: bytes) -> None:
+def test_varlongs_of_more_than_64_bits_are_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         p.read_varlong(data, 0)
 

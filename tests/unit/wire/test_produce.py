@@ -102,7 +102,7 @@ def test_every_truncation_is_a_decode_error(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [3, 9])
-def test_absurd_counts_are_refused_before_anything_is_allocated(version: int) -> None:
+def test_absurd_counts_are_rejected_before_anything_is_allocated(version: int) -> None:
     count = b"\xff\xff\xff\xff\x0f" if version >= 9 else b"\x7f\xff\xff\xff"
     start = b"\x00" if version >= 9 else b"\xff\xff"
     frame = memoryview(bytearray(start + b"\xff\xff\x00\x00\x00\x01" + count + bytes(MAX_PARTITIONS)))
@@ -199,7 +199,7 @@ def test_counts_that_need_two_bytes() -> None:
         assert encode_produce_response(version, 77, results(topics)) == kio_response(version, topics, 0, ())
 
 
-def test_what_does_not_fit_the_version_is_our_bug() -> None:
+def test_unencodable_values_raise_encode_error() -> None:
     with pytest.raises(EncodeError):
         encode_produce_response(13, 1, [("name", [])])
     with pytest.raises(EncodeError):

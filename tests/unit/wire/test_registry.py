@@ -60,7 +60,7 @@ def test_only_produce_advertises_more_than_it_accepts() -> None:
     assert not any(registry.accepts(ApiKey.PRODUCE, version) for version in range(3))
 
 
-def test_what_is_accepted_is_what_is_advertised() -> None:
+def test_accepted_versions_equal_advertised_versions() -> None:
     registry = Registry([ApiKey.FETCH, ApiKey.METADATA], limits={ApiKey.FETCH: 12})
     accepted = {(k, v) for k in range(-2, 120) for v in range(-2, 40) if registry.accepts(k, v)}
     assert accepted == {(e.key, v) for e in registry.ranges for v in range(e.min_version, e.max_version + 1)}
@@ -71,7 +71,7 @@ def test_what_is_accepted_is_what_is_advertised() -> None:
     assert registry.range_of(ApiKey.PRODUCE) is None
 
 
-def test_check_raises_what_the_client_is_told() -> None:
+def test_check_raises_unsupported_version() -> None:
     registry = Registry([ApiKey.FETCH])
     registry.check(ApiKey.FETCH, 4)
     for key, version in [(ApiKey.FETCH, 3), (ApiKey.FETCH, 19), (ApiKey.METADATA, 0), (-1, 0)]:
@@ -82,7 +82,7 @@ def test_check_raises_what_the_client_is_told() -> None:
 
 
 @pytest.mark.parametrize("limits", [{ApiKey.FETCH: 19}, {ApiKey.FETCH: 3}, {ApiKey.METADATA: 1}])
-def test_limits_that_make_no_sense_are_refused(limits: dict[ApiKey, int]) -> None:
+def test_invalid_limits_are_rejected(limits: dict[ApiKey, int]) -> None:
     with pytest.raises(ValueError, match=r"version|limits"):
         Registry([ApiKey.FETCH], limits)
 

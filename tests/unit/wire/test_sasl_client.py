@@ -53,13 +53,13 @@ def test_tokens(token: bytes, message: str | None, error: int) -> None:
 
 
 @given(data=st.binary(max_size=60))
-def test_whatever_comes_is_taken_or_refused(data: bytes) -> None:
+def test_whatever_comes_is_taken_or_rejected(data: bytes) -> None:
     for decode in (decode_sasl_handshake_response, decode_sasl_authenticate_response):
         with contextlib.suppress(DecodeError):
             decode(memoryview(data))
 
 
-def test_truncations_are_refused_and_quote_no_token() -> None:
+def test_truncations_are_rejected_and_quote_no_token() -> None:
     shake = memoryview(encode_sasl_handshake_response(7, 0, ["A", "BC"]))[8:]
     tokens = memoryview(encode_sasl_authenticate_response(2, 7, 0, "text", b"geheim", 0))[9:]
     for end in range(len(shake)):

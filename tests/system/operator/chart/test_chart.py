@@ -96,7 +96,7 @@ def test_the_image_that_make_builds_is_the_one_that_the_chart_names() -> None:
     assert deployment["spec"]["template"]["spec"]["containers"][0]["image"] in command.split()
 
 
-def test_the_operator_runs_without_rights_that_it_does_not_need() -> None:
+def test_the_operator_has_minimal_permissions() -> None:
     (deployment,) = of_kind(installed(), "Deployment")
     pod = deployment["spec"]["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"] is True
@@ -158,7 +158,7 @@ def test_values_reach_the_operator() -> None:
 
 
 @needs_helm
-def test_an_operator_of_one_namespace_has_rights_in_that_one() -> None:
+def test_a_namespaced_operator_has_permissions_only_in_its_namespace() -> None:
     objects = rendered("--set=watchNamespace=shop")
     (cluster_role,) = of_kind(objects, "ClusterRole")
     assert {r for rule in cluster_role["rules"] for r in rule["resources"]} == {"nodes", "storageclasses"}
@@ -186,7 +186,7 @@ def test_the_example_cluster_is_one() -> None:
 @pytest.mark.parametrize(
     "value", ["image.pullPolicy=Sometimes", "image.digest=sha256:1", "imagePulSecrets={a}"]
 )
-def test_values_that_make_no_sense_are_refused(value: str) -> None:
+def test_invalid_values_fail_the_schema(value: str) -> None:
     result = helm(f"--set={value}")
     assert result.returncode != 0
     assert "schema" in result.stderr
@@ -278,7 +278,7 @@ def test_the_operator_cannot_read_secrets_if_passwords_are_off() -> None:
 
 
 @needs_helm
-def test_what_needs_the_prometheus_operator_is_made_on_request() -> None:
+def test_prometheus_operator_resources_are_opt_in() -> None:
     kinds = {"PodMonitor", "PrometheusRule"}
     assert not kinds & {obj["kind"] for obj in rendered()}
     objects = rendered(

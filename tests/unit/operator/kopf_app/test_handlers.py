@@ -10,7 +10,7 @@ from strandline_operator.kopf_app.handlers import Backoffs, configure, run_opera
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 
 
-def test_kopf_is_told_what_was_measured() -> None:
+def test_kopf_gets_the_tuned_settings() -> None:
     settings = kopf.OperatorSettings()
     configure(settings, "shop")
     assert settings.peering.standalone
@@ -22,14 +22,14 @@ def test_kopf_is_told_what_was_measured() -> None:
     assert not settings.scanning.disabled
 
 
-def test_the_operator_outlives_an_api_server_that_is_away() -> None:
+def test_the_operator_survives_an_api_server_outage() -> None:
     pauses = list(itertools.islice(Backoffs(), 200))
     assert sum(pauses) > 300
     assert max(pauses) <= 5
     assert list(itertools.islice(Backoffs(), 3)) == pauses[:3]
 
 
-def test_kopf_need_not_ask_for_the_name_of_its_user(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kopf_gets_an_explicit_identity(monkeypatch: pytest.MonkeyPatch) -> None:
     given: dict[str, object] = {}
 
     async def operator(**arguments: object) -> None:

@@ -28,7 +28,7 @@ async def ending() -> None:
     return None
 
 
-def test_none_goes_on_without_one_that_was_cancelled_or_just_ended() -> None:
+def test_all_tasks_stop_when_one_is_cancelled_or_returns() -> None:
     async def scenario() -> None:
         for work in (cancelled, ending):
             ended: list[str] = []
@@ -39,7 +39,7 @@ def test_none_goes_on_without_one_that_was_cancelled_or_just_ended() -> None:
     asyncio.run(scenario())
 
 
-def test_what_one_raises_is_raised_when_all_have_ended() -> None:
+def test_an_exception_is_raised_after_all_tasks_have_stopped() -> None:
     async def scenario() -> None:
         ended: list[str] = []
         with pytest.raises(ValueError, match="broken"):

@@ -33,7 +33,7 @@ def test_the_broker_is_the_index_of_the_pod() -> None:
     assert broker_id_of({"metadata": {}}) is None
 
 
-def test_a_termination_message_names_the_life_that_ended() -> None:
+def test_a_termination_message_names_the_ended_incarnation() -> None:
     assert list(ended_incarnations(pod())) == []
     assert list(ended_incarnations(pod(state=terminated("a")))) == ["a"]
     assert list(ended_incarnations(pod(last=terminated("a")))) == ["a"]
@@ -98,7 +98,7 @@ def test_the_http_port_is_the_pods_own() -> None:
     virtual_run.run(scenario())
 
 
-def test_every_end_is_told_once_also_one_that_happened_before() -> None:
+def test_every_broker_exit_is_reported_once_including_earlier_ones() -> None:
     async def scenario() -> None:
         api = FakeApi()
         ended: list[tuple[int, str]] = []

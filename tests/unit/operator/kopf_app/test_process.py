@@ -38,7 +38,7 @@ def lease(holder: str, version: str) -> Object:
     return {"metadata": {"resourceVersion": version}, "spec": {"holderIdentity": holder}}
 
 
-def test_a_lease_is_taken_when_it_is_free_ours_or_stands_still() -> None:
+def test_a_lease_is_taken_when_it_is_free_ours_or_expired() -> None:
     waiter = Waiter("me")
     assert waiter.may_take(None, 0.0)
     assert waiter.may_take(lease("", "1"), 0.0)
@@ -49,7 +49,7 @@ def test_a_lease_is_taken_when_it_is_free_ours_or_stands_still() -> None:
     assert waiter.may_take(lease("you", "2"), 100.0 + 2 * DURATION_S)
 
 
-def test_of_two_operators_one_waits_until_the_other_lets_go() -> None:
+def test_the_second_operator_waits_until_the_first_releases_the_lease() -> None:
     async def scenario() -> None:
         api = FakeApi()
         first, second = (OperatorLock(client_of(api), "shop", name, lambda: 0.0) for name in ("a", "b"))
@@ -172,7 +172,7 @@ def test_delete_erases_what_is_the_clusters_and_nothing_else() -> None:
     assert {path for path in api.objects if path.endswith("/other")} == others
 
 
-def test_credentials_of_users_go_with_an_erased_cluster_and_stay_with_a_retained_one() -> None:
+def test_credentials_are_owned_by_a_cluster_only_under_the_delete_policy() -> None:
     """The operator may not delete Secrets; Kubernetes does it for an owner that is gone."""
     path = "/api/v1/namespaces/shop/secrets/demo-scram-credentials"
     for policy, owners in (("Delete", ["Cluster"]), ("Retain", [])):
@@ -185,7 +185,7 @@ def test_credentials_of_users_go_with_an_erased_cluster_and_stay_with_a_retained
         assert all(owner["uid"] == cluster["metadata"]["uid"] for owner in found)
 
 
-def test_nothing_is_erased_for_a_cluster_that_is_not_being_deleted() -> None:
+def test_nothing_is_purged_unless_the_cluster_is_being_deleted() -> None:
     api = FakeApi()
     cluster = virtual_run.run(cluster_with_parts(api, "Delete", deleting=False))
     before = remaining(api)
@@ -279,7 +279,7 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
 # -- the loop around a daemon -----------------------------------------------------------------------------------------
 
 
-def test_what_fails_or_ends_begins_anew_until_it_is_told_to_stop() -> None:
+def test_a_task_restarts_after_a_failure_or_exit_until_it_is_stopped() -> None:
     async def scenario() -> None:
         stop = asyncio.Event()
         runs: list[str] = []

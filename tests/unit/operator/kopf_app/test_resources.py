@@ -70,7 +70,7 @@ def test_pods_remember_the_number_of_brokers_when_the_stateful_set_is_gone() -> 
     virtual_run.run(scenario())
 
 
-def test_somebody_elses_object_is_left_alone_and_named() -> None:
+def test_a_foreign_object_is_reported_and_left_alone() -> None:
     async def scenario() -> None:
         b = Bench()
         foreign = {
@@ -93,7 +93,7 @@ def test_somebody_elses_object_is_left_alone_and_named() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_pod_is_told_its_rack_as_soon_as_it_has_a_node() -> None:
+def test_a_pod_gets_its_rack_as_soon_as_it_has_a_node() -> None:
     async def scenario() -> None:
         async with bench(rack={"topologyKey": ZONE}) as b:
             node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {ZONE: "z1"}}}
@@ -116,7 +116,7 @@ def test_a_pod_is_told_its_rack_as_soon_as_it_has_a_node() -> None:
     virtual_run.run(scenario())
 
 
-def test_an_api_server_that_is_away_is_waited_for(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_api_server_outage_is_retried(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         b = Bench()
         b.api.away = True
@@ -173,7 +173,7 @@ def test_outdated_brokers_are_evicted_one_by_one_and_people_learn_why() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_spec_at_which_nobody_has_looked_is_not_called_done() -> None:
+def test_an_unprocessed_spec_is_reported_as_reconciling() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.until(lambda: ROOT in b.api.objects)
@@ -345,7 +345,7 @@ def test_a_new_cluster_waits_for_its_secret_too() -> None:
 
 
 @pytest.mark.usefixtures("hasty")
-def test_what_is_refused_is_named_and_the_rest_is_done() -> None:
+def test_a_rejected_object_is_reported_and_the_rest_is_applied() -> None:
     async def scenario() -> None:
         b = Bench()
         quota = 'services "demo-bootstrap" is forbidden: exceeded quota: few'
@@ -401,7 +401,7 @@ def test_no_broker_is_restarted_while_its_permissions_are_rejected(kind: str) ->
 
 
 @pytest.mark.parametrize("path", ["serviceaccounts/demo-broker", "configmaps/demo-broker-config"])
-def test_no_pod_runs_with_what_is_somebody_elses(path: str) -> None:
+def test_no_pod_is_created_with_a_foreign_object(path: str) -> None:
     async def scenario() -> None:
         b = Bench()
         await b.store.create(CLUSTER, new_object(CLUSTER, "demo", {"replicas": 1}))
@@ -480,7 +480,7 @@ def test_clusters_follow_the_operator_a_few_at_a_time() -> None:
     assert turns.take("shop/b") == ""
 
 
-def test_a_claim_that_waits_for_a_class_of_a_former_cluster_is_made_anew() -> None:
+def test_a_pending_claim_with_an_outdated_storage_class_is_recreated() -> None:
     async def scenario() -> None:
         async with bench(storage={"size": "10Gi", "className": "fast"}) as b:
             claims = "/api/v1/namespaces/shop/persistentvolumeclaims"

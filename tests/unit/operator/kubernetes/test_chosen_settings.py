@@ -26,7 +26,7 @@ def test_brokers_get_the_settings_in_every_spelling() -> None:
     assert not list(outside_problems(blueprint, ()))
 
 
-def test_what_brokers_would_not_start_with_is_left_out_and_named() -> None:
+def test_invalid_broker_settings_are_omitted_and_reported() -> None:
     wrong = {
         "data_dir": "/tmp/x",
         "flush": "Replicated",

@@ -20,7 +20,7 @@ def pod_template(found: list[Object]) -> dict[str, Any]:
     return template
 
 
-def test_a_service_account_of_ones_own_gets_the_brokers_rights_and_is_left_alone() -> None:
+def test_a_custom_service_account_is_bound_to_the_broker_role_but_not_created() -> None:
     found = objects({"serviceAccount": {"name": "archive"}})
     assert all(obj["kind"] != "ServiceAccount" for obj in found)
     assert pod_template(found)["spec"]["serviceAccountName"] == "archive"

@@ -64,7 +64,7 @@ def test_a_stateful_set_of_an_operator_that_left_no_word_stays() -> None:
     assert template(built(cluster(), NEXT, first)[1]) == template(first)
 
 
-def test_a_changed_cluster_is_built_anew_with_the_image_that_it_runs() -> None:
+def test_a_changed_cluster_is_rebuilt_with_its_current_image() -> None:
     _, first = built(cluster(), SETTINGS, {})
     blueprint, second = built(cluster(2, flush="Replicated"), NEXT, first)
     assert blueprint.image == SETTINGS.image
@@ -113,7 +113,7 @@ def pods(*images: str, ready: bool = True) -> list[Object]:
     ]
 
 
-def test_an_image_that_is_taken_back_gives_way_to_the_one_before() -> None:
+def test_removing_the_image_override_restores_the_previous_image() -> None:
     old, new = SETTINGS.image, "example.org/bad:1"
     _, first = built(cluster(replicas=2), SETTINGS, {}, pods(old, old))
     _, first = built(cluster(replicas=2), SETTINGS, first, pods(old, old))
@@ -137,7 +137,7 @@ def test_racks_that_are_in_use_stay_though_their_label_is_not_for_new_clusters()
     assert disallowed_rack_key(built(cluster(2, **other), SETTINGS, first)[0]) == "example.org/owner"
 
 
-def test_a_refused_label_does_not_become_a_rack_by_being_asked_for_again() -> None:
+def test_a_disallowed_rack_label_stays_disallowed_on_later_passes() -> None:
     spec = {"rack": {"topologyKey": "example.org/owner"}}
     observed: dict[Any, Object] = {}
     for _ in range(3):
@@ -158,7 +158,7 @@ def test_scaling_and_what_is_not_in_pods_restart_no_broker_under_another_operato
 
 
 @pytest.mark.parametrize("field", sorted(NOT_IN_PODS))
-def test_nothing_in_a_pod_is_made_from(field: str) -> None:
+def test_these_fields_do_not_affect_pods(field: str) -> None:
     values: dict[str, Any] = {
         "replicas": 4,
         "rebalance": "Manual",
@@ -206,7 +206,7 @@ def test_no_broker_loses_its_place_that_may_not_be_removed(
     assert after >= wanted or any(entries.values())
 
 
-def test_a_broker_that_ends_keeps_its_rights_until_its_pod_is_gone() -> None:
+def test_a_removed_broker_keeps_its_permissions_until_its_pod_is_gone() -> None:
     observed = built(cluster(replicas=5), SETTINGS, {})[1]
     five = pods(*[SETTINGS.image] * 5)
     state = leaving(3, 4)

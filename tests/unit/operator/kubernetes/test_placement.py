@@ -46,7 +46,7 @@ def test_the_rack_is_the_label_of_the_node() -> None:
     assert placement(without, 1, NODE, {}) == '{"rack":""}'
 
 
-def test_a_label_that_is_not_for_everybody_is_no_rack() -> None:
+def test_a_disallowed_label_is_not_used_as_a_rack() -> None:
     blueprint = blueprint_of_spec({"rack": {"topologyKey": "shelf"}})
     assert disallowed_rack_key(blueprint) == "shelf"
     assert placement(blueprint, 1, NODE, {}) == "{}"
@@ -62,7 +62,7 @@ def test_hosts_as_racks_are_one_constraint() -> None:
     ]
 
 
-def test_brokers_wait_for_a_host_where_that_is_asked_for() -> None:
+def test_required_host_spreading_uses_do_not_schedule() -> None:
     spec = {"podSpread": "Required", "rack": {"topologyKey": "topology.kubernetes.io/zone"}}
     zone, host = pod_template(blueprint_of_spec(spec))["spec"]["topologySpreadConstraints"]
     assert zone["whenUnsatisfiable"] == "ScheduleAnyway"
@@ -101,7 +101,7 @@ def test_a_load_balancer_is_waited_for() -> None:
     assert "lb.example.org" in str(placement(blueprint, 1, None, by_name))
 
 
-def test_what_the_user_says_wins() -> None:
+def test_a_configured_advertised_address_wins() -> None:
     blueprint = blueprint_of_spec(listener("NodePort", advertisedHost="b%d.example.org"))
     assert not needs_node(blueprint)
     text = placement(blueprint, 1, None, services())

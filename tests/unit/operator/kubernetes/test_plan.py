@@ -43,7 +43,7 @@ def store(objects: list[Object]) -> dict[Key, Object]:
 SPEC: dict[str, Any] = {"listeners": [{"name": "NODES", "port": 9094, "type": "NodePort"}]}
 
 
-def test_what_is_missing_is_made_in_order_and_the_pods_come_last() -> None:
+def test_missing_objects_are_created_in_order_with_the_stateful_set_last() -> None:
     desired = children(blueprint_of_spec(SPEC))
     steps = plan(desired, {}, UID)
     assert [step.reason for step in steps if isinstance(step, Apply)] == ["missing"] * len(desired)
@@ -66,7 +66,7 @@ def test_an_amount_in_another_spelling_is_no_difference() -> None:
     assert plan(desired, observed, UID) == []
 
 
-def test_what_somebody_else_changed_is_made_so_again() -> None:
+def test_changes_by_another_writer_are_reverted() -> None:
     desired = children(blueprint_of_spec(SPEC))
     observed = store(desired)
     observed["Service", "demo-brokers"]["spec"]["publishNotReadyAddresses"] = False
@@ -96,7 +96,7 @@ def test_services_of_a_listener_that_is_gone_go() -> None:
     assert removed == ["demo-bootstrap-nodes", *(f"demo-broker-{i}-nodes" for i in range(3))]
 
 
-def test_what_is_somebody_elses_is_not_touched() -> None:
+def test_foreign_objects_are_not_modified() -> None:
     desired = children(blueprint_of_spec({}))
     observed = store(desired)
     observed["Service", "demo-bootstrap"]["metadata"].pop("ownerReferences")

@@ -95,7 +95,7 @@ def test_the_first_outdated_broker_is_restarted_when_all_are_ready() -> None:
 
 
 @pytest.mark.parametrize("missing", BROKERS)
-def test_a_broker_that_is_as_asked_for_and_not_ready_is_waited_for(missing: int) -> None:
+def test_a_rollout_waits_for_an_updated_broker_to_be_ready(missing: int) -> None:
     pods = [pod(b, "old" if b != missing else "new", ready=b != missing) for b in BROKERS]
     outcome = next_restart(stateful_set(), pods, [], LIVE)
     assert outcome == Wait(f"waiting for broker {missing} to be ready")
@@ -103,7 +103,7 @@ def test_a_broker_that_is_as_asked_for_and_not_ready_is_waited_for(missing: int)
     assert isinstance(next_restart(stateful_set(), without, [], LIVE), Wait)
 
 
-def test_what_never_comes_up_is_replaced_when_the_change_is_taken_back() -> None:
+def test_a_pod_that_never_starts_is_replaced_when_the_change_is_reverted() -> None:
     pods = [pod(0, "bad", ready=False), pod(1, "new"), pod(2, "new")]
     silent = {broker_id: LIVE[broker_id] for broker_id in (1, 2)}
     assert chosen(next_restart(stateful_set(), pods, [topic((1, 2))], silent)) == 0
@@ -141,7 +141,7 @@ def test_a_replica_with_another_log_counts_for_nothing() -> None:
     assert isinstance(outcome, Wait)
 
 
-def test_topics_that_can_spare_nobody_do_not_block_for_ever() -> None:
+def test_topics_without_a_spare_replica_do_not_block_a_rollout() -> None:
     pods = [pod(b, "old") for b in BROKERS]
     alone = topic((0,), minimum=1, replicas=(0,))
     tight = topic((0, 1), minimum=2, replicas=(0, 1))
@@ -150,7 +150,7 @@ def test_topics_that_can_spare_nobody_do_not_block_for_ever() -> None:
     assert chosen(next_restart(stateful_set(), pods, [behind], LIVE)) == 1
 
 
-def test_a_broker_that_leaves_or_found_no_machine_holds_up_nobody() -> None:
+def test_a_leaving_or_unscheduled_broker_does_not_block_a_rollout() -> None:
     pods = [pod(0, "new"), pod(1, "old"), pod(2, "old", ready=False)]
     outcome = next_restart(stateful_set(), pods, [topic((0, 1, 2))], LIVE, expected={0, 1})
     assert chosen(outcome) == 1
@@ -172,7 +172,7 @@ def test_a_pod_without_a_place_in_the_stateful_set_is_left_to_end() -> None:
     assert next_restart(smaller, pods, [], LIVE) is None
 
 
-def test_what_is_being_deleted_blocks_nobody() -> None:
+def test_a_deleted_topic_does_not_block_a_rollout() -> None:
     pods = [pod(b, "old") for b in BROKERS]
     gone = topic((0,), deleting=True)
     assert chosen(next_restart(stateful_set(), pods, [gone], LIVE)) == 0

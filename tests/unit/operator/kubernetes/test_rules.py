@@ -51,7 +51,7 @@ def test_every_object_is_labelled_and_goes_with_the_cluster(name: str) -> None:
         assert [owner["uid"] for owner in metadata["ownerReferences"]] == [UID]
 
 
-def test_volumes_belong_to_nobody_and_are_marked_against_pruning() -> None:
+def test_volumes_have_no_owner_and_are_protected_from_pruning() -> None:
     stateful_set = named(children(blueprint_of_spec({})), "StatefulSet", "demo-broker")
     (claim,) = stateful_set["spec"]["volumeClaimTemplates"]
     assert "ownerReferences" not in claim["metadata"]
@@ -62,7 +62,7 @@ def test_volumes_belong_to_nobody_and_are_marked_against_pruning() -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_pods_have_no_more_rights_than_they_need(name: str) -> None:
+def test_pods_have_minimal_privileges(name: str) -> None:
     spec, settings = CASES[name]
     pod = pod_of(spec, settings)
     assert pod["securityContext"]["runAsNonRoot"] is True
@@ -103,7 +103,7 @@ def test_no_secret_is_in_a_config_map_or_in_the_open(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_rights_of_brokers_are_bounded(name: str) -> None:
+def test_the_broker_role_has_no_wildcards(name: str) -> None:
     spec, settings = CASES[name]
     objects = children(blueprint_of_spec(spec, settings=settings))
     rules = named(objects, "Role", "demo-broker")["rules"]
@@ -208,7 +208,7 @@ def ingress(spec: dict[str, Any]) -> dict[int, Any]:
     return {port["port"]: rule.get("from") for rule in policy["spec"]["ingress"] for port in rule["ports"]}
 
 
-def test_the_policy_lets_in_whom_the_cluster_names() -> None:
+def test_the_network_policy_admits_the_configured_peers() -> None:
     brokers = [{"podSelector": {"matchLabels": blueprint_of_spec({}).selector()}}]
     assert ingress({}) == {9092: None, 10092: None, 9091: brokers}
     clients = [{"namespaceSelector": {"matchLabels": {"team": "shop"}}}]
@@ -238,13 +238,11 @@ def test_no_variable_of_the_pod_is_put_into_what_users_write() -> None:
         ("http://127.0.0.1:1/x", "fd00::1", "http://127.0.0.1:1/x"),
     ],
 )
-def test_the_operator_answers_probes_of_the_clusters_own_family(
-    url: str, api_server: str, listens: str
-) -> None:
+def test_probes_listen_on_the_address_family_of_the_cluster(url: str, api_server: str, listens: str) -> None:
     assert on_all_addresses(url, api_server) == listens
 
 
-def test_of_an_authority_brokers_get_the_certificate_alone() -> None:
+def test_brokers_mount_only_the_certificate_of_a_ca() -> None:
     spec, settings = CASES["everything"]
     sources = {one["name"]: one["secret"] for one in pod_of(spec, settings)["volumes"] if "secret" in one}
     assert sources["client-ca-3"]["secretName"] == "partners"
