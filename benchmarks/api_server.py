@@ -41,7 +41,7 @@ def _server_cpu_s() -> float:
 
 
 async def _patiently(ask: Callable[[], Awaitable[T]]) -> T:
-    """Repeat what may be repeated while the server is too busy to answer in time."""
+    """Retry an idempotent call while the server is too busy to respond in time."""
     while True:
         with contextlib.suppress(Unavailable, TimeoutError):
             return await ask()
@@ -56,7 +56,7 @@ async def _each(wanted: Sequence[T], write: Callable[[T], Awaitable[object]]) ->
                 try:
                     await write(value)
                 except Unavailable:
-                    continue  # a busy machine: it may have been written all the same
+                    continue  # the write may have taken effect despite the timeout
                 except (AlreadyExists, Conflict):
                     pass
                 return
@@ -67,7 +67,7 @@ async def _each(wanted: Sequence[T], write: Callable[[T], Awaitable[object]]) ->
 
 
 async def measure(kubeconfig: str, watches: int) -> tuple[float, float]:
-    """Return the CPU milliseconds of a creation and of a patch, while so many watch."""
+    """Return the CPU milliseconds of a creation and of a patch, with the given number of watchers."""
     client = api.open_api(kubeconfig)
     namespace = await _patiently(lambda: api.create_namespace(client))
     stores = [KubernetesStore(api.open_api(kubeconfig), namespace) for _ in range(max(1, watches))]
@@ -97,7 +97,7 @@ async def measure(kubeconfig: str, watches: int) -> tuple[float, float]:
     tasks = [asyncio.create_task(watch(number, version)) for number in range(watches)]
 
     async def cost(writing: Awaitable[None], events: int) -> float:
-        """Return the CPU milliseconds of each write, and of what makes everybody see it."""
+        """Return the CPU milliseconds per write, including its delivery to all watchers."""
         before, began = _server_cpu_s(), time.monotonic()
         await writing
         while any(count < events for count in seen):  # noqa: ASYNC110 - nothing else waits

@@ -28,7 +28,7 @@ _KEYS_PER_DELETE = 1000
 
 
 class Object(NamedTuple):
-    """A segment object in the bucket, by a name that the bucket understands."""
+    """A segment object, identified by the bucket's own name for it."""
 
     key: str
     size_bytes: int
@@ -43,7 +43,7 @@ class Range(NamedTuple):
 
 
 class RawRead(NamedTuple):
-    """What a bare client read, in seconds; `cpu_s` is its own processor time."""
+    """The result of a read by a raw client. `cpu_s` is the client's own CPU time."""
 
     size_bytes: int
     elapsed_s: float
@@ -51,7 +51,7 @@ class RawRead(NamedTuple):
 
 
 class Bucket(ABC):
-    """A place for segment objects."""
+    """A bucket that stores segment objects."""
 
     label: str
     """What the table calls it."""
@@ -66,19 +66,19 @@ class Bucket(ABC):
 
     @abstractmethod
     def read(self, ranges: Sequence[Range], concurrency: int) -> RawRead:
-        """Get all ranges, in order, so many at once. Raises LoadError for one that is short."""
+        """Read all ranges in order with the given concurrency. Raises LoadError after a short read."""
 
     @abstractmethod
     def forget(self) -> None:
-        """Empty the caches of the bucket itself as far as this process can."""
+        """Empty the bucket's own caches, as far as this process can."""
 
     @abstractmethod
     def remove(self) -> None:
-        """Delete everything in it."""
+        """Delete all objects."""
 
 
 def ranges_of(objects: Sequence[Object], chunk_bytes: int) -> list[Range]:
-    """Cut objects into ranges of a size."""
+    """Split objects into ranges of the given size."""
     return [
         Range(one.key, start, min(start + chunk_bytes, one.size_bytes))
         for one in objects
@@ -87,7 +87,7 @@ def ranges_of(objects: Sequence[Object], chunk_bytes: int) -> list[Range]:
 
 
 class DirectoryBucket(Bucket):
-    """A directory, on the disk that the brokers' logs are on."""
+    """A directory on the same disk as the brokers' logs."""
 
     label = DIRECTORY
 
@@ -112,7 +112,7 @@ class DirectoryBucket(Bucket):
 
     def forget(self) -> None:
         """Drop the objects from the page cache."""
-        os.sync()  # what is not written yet cannot be dropped
+        os.sync()  # dirty pages cannot be dropped
         for path in self._root.rglob(f"*{_SUFFIX}"):
             file = os.open(path, os.O_RDONLY)
             try:
@@ -155,7 +155,7 @@ class S3Bucket(Bucket):
         return ["--bucket", f"s3://{self._bucket}/{self._prefix}", "--endpoint-url", self._endpoint_url]
 
     def make(self) -> str:
-        """Create the bucket unless it is there; return what the server calls itself."""
+        """Create the bucket if it is missing, and return the server's name."""
 
         async def run() -> str:
             async with self._client(1) as client:
@@ -196,7 +196,7 @@ class S3Bucket(Bucket):
         return asyncio.run(run())
 
     def forget(self) -> None:
-        """Do nothing: nobody can reach into the server. All reads find its caches alike."""
+        """Do nothing, because a client cannot empty the server's caches. All reads find them in the same state."""
 
     def remove(self) -> None:
         """See `Bucket.remove`."""
@@ -227,7 +227,7 @@ class S3Bucket(Bucket):
             config=AioConfig(
                 max_pool_connections=connections,
                 s3={"addressing_style": "path"},
-                # As the S3 store: a checksum of a range does not exist.
+                # As in the product's S3 store, because a range has no checksum.
                 response_checksum_validation="when_required",
             ),
         )
@@ -238,7 +238,7 @@ def _header(one: Range) -> str:
 
 
 def _is_of(key: str, topic: str) -> bool:
-    """Whether an object's key says that it belongs to a topic (`.../topics/<topic>-<topic id>/...`, docs/formats.md)."""
+    """Return whether a key belongs to a topic (`.../topics/<topic>-<topic id>/...`; see docs/formats.md)."""
     return f"/topics/{topic}-" in key
 
 

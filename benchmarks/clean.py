@@ -40,7 +40,7 @@ KINDS = (
 def batches(
     byte_count: int, value_size: int, key_size: int, codec: Compression
 ) -> Iterator[tuple[bytearray, int]]:
-    """Yield batches of `byte_count` bytes of records in all, and how many records each has."""
+    """Yield batches with `byte_count` bytes of records in total, each with its record count."""
     rng = random.Random(1)
     count = max(1, BATCH_BYTES // (value_size + key_size + 8))
     keys = max(1, byte_count // (value_size + key_size + 8) // 4)
@@ -61,9 +61,11 @@ def batches(
 
 
 def fill(log: Log, byte_count: int, value_size: int, key_size: int, codec: Compression) -> int:
-    """Fill a log; return how many records went in."""
+    """Fill a log and return the number of records."""
     plain = log.config
-    log.config = replace(plain, cleanup_policy=frozenset({"delete"}))  # no look at every key when appending
+    log.config = replace(
+        plain, cleanup_policy=frozenset({"delete"})
+    )  # skip key validation during the appends
     total = 0
     for batch, count in batches(byte_count, value_size, key_size, codec):
         log.stage(memoryview(batch), 0, NOW_MS)
@@ -76,7 +78,7 @@ def fill(log: Log, byte_count: int, value_size: int, key_size: int, codec: Compr
 
 
 def clean(log: Log, disk: LocalDisk, *, in_process: bool) -> tuple[CleaningResult, float, float]:
-    """Clean a log; return the outcome, processor seconds and seconds."""
+    """Clean a log, and return the outcome, the CPU seconds and the elapsed seconds."""
     best = candidate(log, None, log.end_offset, NOW_MS)
     job = Job(
         directory=log.directory,

@@ -18,7 +18,7 @@ _WAIT_S = 120.0
 
 
 class Partition(NamedTuple):
-    """One partition as a Metadata answer describes it."""
+    """One partition of a Metadata response."""
 
     topic: str
     number: int
@@ -33,14 +33,14 @@ class Partition(NamedTuple):
 
 
 class View(NamedTuple):
-    """One Metadata answer about everything."""
+    """A Metadata response for all topics."""
 
     brokers: frozenset[int]
     partitions: tuple[Partition, ...]
 
     @property
     def full(self) -> bool:
-        """Whether all brokers are there and all replicas in sync."""
+        """Whether all brokers are registered and all replicas are in sync."""
         return len(self.brokers) == BROKERS and all(partition.full for partition in self.partitions)
 
     def of(self, topic: str) -> tuple[Partition, ...]:
@@ -49,7 +49,7 @@ class View(NamedTuple):
 
 
 class Observer:
-    """A connection to one broker, made again when it breaks."""
+    """A connection to one broker that reconnects after a failure."""
 
     def __init__(self, cluster: Cluster, broker: int) -> None:
         self._cluster = cluster
@@ -63,7 +63,7 @@ class Observer:
             self._client = None
 
     def look(self) -> View | None:
-        """Ask once; None when the broker does not answer."""
+        """Request metadata once. Return None if the broker does not respond."""
         try:
             if self._client is None:
                 self._client = raw_client.RawClient(HOST, self._port, timeout_s=_ASK_TIMEOUT_S)
@@ -80,11 +80,9 @@ class Observer:
         confirmations: int = 1,
         timeout_s: float = _WAIT_S,
     ) -> float:
-        """Ask until the condition holds; return the time.monotonic() of the first of so many answers in a row.
+        """Poll until the condition holds for several consecutive responses, and return the time.monotonic() of the first.
 
-        Raises:
-            BrokerFailedError: it does not come true in time.
-
+        Raises BrokerFailedError on a timeout.
         """
         deadline = time.monotonic() + timeout_s
         held = 0
@@ -108,9 +106,9 @@ class Observer:
 
 
 def await_full(cluster: Cluster, asked: Iterable[int] = range(BROKERS)) -> float:
-    """Wait until each of these brokers says that every replica is in sync; return when the last one first did.
+    """Wait until each of these brokers reports full ISRs, and return the time at which the last one began to.
 
-    Three answers in a row count: the moment between the end of a process and its removal is not a recovery.
+    Three consecutive responses are required, because the ISRs still look full between a broker's exit and its removal.
     """
     latest = 0.0
     for broker in asked:
@@ -126,7 +124,7 @@ def await_full(cluster: Cluster, asked: Iterable[int] = range(BROKERS)) -> float
 
 
 def topic_of(cluster: Cluster, topic: str, broker: int = 0) -> tuple[Partition, ...]:
-    """Return the partitions of a topic as one broker sees them. Raises BrokerFailedError: it does not answer."""
+    """Return the partitions of a topic as one broker sees them. Raises BrokerFailedError if it does not respond."""
     observer = Observer(cluster, broker)
     try:
         view = observer.look()

@@ -36,7 +36,7 @@ _KAFKA_REPLICATED = {
 
 
 class Cluster(ABC):
-    """Three brokers, numbered 0 to 2, on this machine. Only processes that it started are ever signalled."""
+    """Three local brokers with the ids 0 to 2. Signals go only to processes that this object started."""
 
     label: str
     """What the table calls it."""
@@ -52,47 +52,47 @@ class Cluster(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Prepare and start everything, and wait until every broker answers. Raises BrokerFailedError."""
+        """Prepare and start the cluster, and wait until every broker responds. Raises BrokerFailedError."""
 
     @abstractmethod
     def discard(self) -> None:
-        """End all processes at once: their data is not needed any more."""
+        """Kill all processes without a clean shutdown, because their data is no longer needed."""
 
     @abstractmethod
     def pid_of(self, broker: int) -> int | None:
-        """Return the process id of a broker, None while it is down."""
+        """Return the process id of a broker, or None while it is down."""
 
     @abstractmethod
     def controller_pids(self) -> list[int]:
-        """Return every process that is not a broker's: the controller, and what supervises the brokers."""
+        """Return the processes that are not brokers: the controller and any supervisor."""
 
     @abstractmethod
     def revive(self, broker: int) -> None:
-        """Start a broker again that has ended, unless something else does that."""
+        """Restart a broker that has exited, unless a supervisor does that."""
 
     @abstractmethod
     def log_directory(self, broker: int, topic: str, partition: int) -> Path:
-        """Folder with the segments of one replica, in Kafka's formats."""
+        """Return the directory with the segments of one replica, in Kafka's formats."""
 
     @abstractmethod
     def tail(self) -> str:
-        """Return the end of what the processes printed."""
+        """Return the last lines of the processes' output."""
 
     def pids_of(self, broker: int) -> list[int]:
-        """Return a broker and its descendants. Raises BrokerFailedError: it is down."""
+        """Return a broker's process and its descendants. Raises BrokerFailedError if the broker is down."""
         pid = self.pid_of(broker)
         if pid is None:
             raise BrokerFailedError(f"broker {broker} of {self.label} is down: {self.tail()}")
         return processes.tree(pid)
 
     def signal(self, broker: int, number: signal.Signals) -> int:
-        """Send a signal to a broker's process and return its id. Raises BrokerFailedError: it is down."""
+        """Send a signal to a broker and return its process id. Raises BrokerFailedError if the broker is down."""
         pid = self.pids_of(broker)[0]
         os.kill(pid, number)
         return pid
 
     def await_another_process(self, broker: int, former: int) -> None:
-        """Wait until the broker runs as another process than `former`. Raises BrokerFailedError."""
+        """Wait until the broker's process id differs from `former`. Raises BrokerFailedError."""
         deadline = time.monotonic() + _BACK_TIMEOUT_S
         while (pid := self.pid_of(broker)) is None or pid == former:
             if time.monotonic() > deadline:
@@ -100,7 +100,7 @@ class Cluster(ABC):
             time.sleep(_POLL_S)
 
     def crash(self, broker: int) -> None:
-        """End a broker with SIGKILL, and wait until its next process runs. Raises BrokerFailedError."""
+        """Kill a broker with SIGKILL, and wait until it has been restarted. Raises BrokerFailedError."""
         former = self.signal(broker, signal.SIGKILL)
         self.revive(broker)
         self.await_another_process(broker, former)
@@ -135,11 +135,11 @@ class StrandlineCluster(Cluster):
         self._dev.start()
 
     def discard(self) -> None:
-        """End supervisor and brokers."""
+        """Kill the supervisor and the brokers."""
         self._dev.discard()
 
     def pid_of(self, broker: int) -> int | None:
-        """Return what the pid file says."""
+        """Return the process id in the broker's pid file."""
         self._dev.check()
         return self._dev.pid_of(broker)
 
@@ -148,19 +148,19 @@ class StrandlineCluster(Cluster):
         return self._dev.supervisor_pids()
 
     def revive(self, broker: int) -> None:
-        """Do nothing: the supervisor starts it again."""
+        """Do nothing, because the supervisor restarts the broker."""
 
     def log_directory(self, broker: int, topic: str, partition: int) -> Path:
-        """Folder with the segments of one replica."""
+        """Return the directory with the segments of one replica."""
         return self._dev.log_directory(topic, partition, broker=broker)
 
     def tail(self) -> str:
-        """Return the end of what supervisor and brokers printed."""
+        """Return the last lines of output from the supervisor and the brokers."""
         return self._dev.tail()
 
 
 class _KafkaNode(Kafka):
-    """A broker or the controller of a Kafka cluster, each a JVM of its own."""
+    """A broker or the controller of a Kafka cluster, in its own JVM."""
 
     def __init__(self, directory: Path, label: str, config: Mapping[str, str], node_id: int) -> None:
         super().__init__(directory, f"{label} node {node_id}", config)
@@ -168,7 +168,7 @@ class _KafkaNode(Kafka):
         self._node_id = node_id
 
     def prepare_as(self, role: str, controller_port: int, cluster_id: str) -> None:
-        """Write properties and format the storage. `role`: broker or controller."""
+        """Write the properties and format the storage. `role` is "broker" or "controller"."""
         listener = "CONTROLLER" if role == "controller" else "PLAINTEXT"
         own = _KAFKA_REPLICATED | {
             "process.roles": role,
@@ -180,7 +180,7 @@ class _KafkaNode(Kafka):
         self.format(own, cluster_id, *(["--standalone"] if role == "controller" else []))
 
     def pid(self) -> int | None:
-        """Return the process id, None when it has ended."""
+        """Return the process id, or None if the process has exited."""
         if self._process is None or self._process.poll() is not None:
             return None
         return self._process.pid
@@ -217,7 +217,7 @@ class KafkaCluster(Cluster):
             node.await_answers()
 
     def discard(self) -> None:
-        """End all nodes."""
+        """Kill all nodes."""
         for node in (*self._brokers, self._controller):
             node.discard()
 
@@ -231,14 +231,14 @@ class KafkaCluster(Cluster):
         return processes.tree(self._controller.main_pid)
 
     def revive(self, broker: int) -> None:
-        """Wait for the end of the process and start the next one."""
+        """Wait for the process to exit, and start a new one."""
         self._brokers[broker].wait_for_end()
         self._brokers[broker].exec()
 
     def log_directory(self, broker: int, topic: str, partition: int) -> Path:
-        """Folder with the segments of one replica."""
+        """Return the directory with the segments of one replica."""
         return self._brokers[broker].log_directory(topic, partition)
 
     def tail(self) -> str:
-        """Return the end of what the nodes printed."""
+        """Return the last lines of the nodes' output."""
         return "\n".join(f"--- {node.label}\n{node.tail()}" for node in (self._controller, *self._brokers))

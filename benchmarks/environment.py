@@ -16,7 +16,7 @@ _NOT_A_DISK = {"tmpfs", "ramfs", "overlay"}
 
 
 class NotADiskError(Exception):
-    """The folder for the brokers' data is not on a real file system, or too small."""
+    """The brokers' data directory is not on a real file system, or has too little space."""
 
 
 def describe(directory: Path) -> str:
@@ -54,23 +54,13 @@ def file_system(directory: Path) -> str:
 
 
 def require_disk(directory: Path) -> None:
-    """Refuse memory file systems and container layers, where writing and syncing mean something else.
-
-    Raises:
-        NotADiskError: `directory` lies on one.
-
-    """
+    """Raise NotADiskError for a memory file system or a container layer, whose writes and syncs are not representative."""
     if (kind := file_system(directory)) in _NOT_A_DISK:
         raise NotADiskError(f"{directory} is on {kind}; choose a folder on a disk with --dir")
 
 
 def require_space(directory: Path, needed_bytes: int) -> None:
-    """Refuse a disk that the loads would fill.
-
-    Raises:
-        NotADiskError: less than `needed_bytes` are free.
-
-    """
+    """Raise NotADiskError if fewer than `needed_bytes` are free."""
     if (free := shutil.disk_usage(directory).free) < needed_bytes:
         raise NotADiskError(
             f"{directory} has {free / 1e9:.0f} GB free, this run needs {needed_bytes / 1e9:.0f} GB"

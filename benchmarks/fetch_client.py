@@ -20,7 +20,7 @@ PARTITION_MAX_BYTES = 1_048_576
 """`fetch.max.bytes` and `max.partition.fetch.bytes` of Kafka's consumer (librdkafka has the same)."""
 _MAX_WAIT_MS = 5_000
 _FIRST_BUFFER_BYTES = 8 << 20
-_BATCH = struct.Struct(">qi")  # base offset, length of what follows
+_BATCH = struct.Struct(">qi")  # base offset, length of the rest of the batch
 _LAST_DELTA = struct.Struct(">i")
 _LAST_DELTA_AT = 23
 _BATCH_HEADER_BYTES = 61
@@ -28,7 +28,7 @@ _ROW = struct.Struct(">ihqqq")  # partition, error, high watermark, last stable 
 
 
 class Row(NamedTuple):
-    """One partition of an answer. `next_offset` follows its last batch; -1 without any."""
+    """One partition of a response. `next_offset` follows its last batch, and is -1 if there is no batch."""
 
     partition: int
     error: int
@@ -37,7 +37,7 @@ class Row(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """One answer; seconds since its request was sent until its first byte, and until its last one."""
+    """One response, with the seconds from sending the request to the first and to the last byte."""
 
     rows: list[Row]
     first_byte_s: float
@@ -45,7 +45,7 @@ class Answer(NamedTuple):
 
 
 class FetchClient:
-    """One connection that asks for partitions of one topic, without a fetch session."""
+    """One connection that fetches partitions of one topic, without a fetch session."""
 
     def __init__(self, host: str, port: int, topic: str, login: Login | None = None) -> None:
         self._client = RawClient(host, port, login=login)
@@ -57,11 +57,9 @@ class FetchClient:
         self._client.close()
 
     def fetch(self, offsets: Mapping[int, int], *, partition_max_bytes: int = PARTITION_MAX_BYTES) -> Answer:
-        """Fetch from each partition's offset on; waits up to five seconds for the first records.
+        """Fetch each partition from its offset, and wait up to five seconds for the first records.
 
-        Raises:
-            RequestFailedError: the broker answered with an error, or closed the connection.
-
+        Raises RequestFailedError if the broker returns an error or closes the connection.
         """
         sent = time.perf_counter()
         self._client.socket.sendall(
@@ -97,8 +95,8 @@ class FetchClient:
 
 
 def parse(frame: memoryview) -> list[Row]:
-    """Return the partitions of a Fetch v11 answer for one topic, without its length prefix. Raises RequestFailedError."""
-    (error,) = struct.unpack_from(">h", frame, 8)  # behind correlation id and throttle time
+    """Parse a Fetch v11 response for one topic, given without its length prefix. Raises RequestFailedError."""
+    (error,) = struct.unpack_from(">h", frame, 8)  # after the correlation id and the throttle time
     if error:
         raise RequestFailedError(f"Fetch: error {error}")
     at = 8 + 2 + 4
@@ -134,18 +132,16 @@ def _next_offset(records: memoryview) -> int:
 
 
 class Read(NamedTuple):
-    """What a sequential read moved: bytes of record batches."""
+    """The bytes of record batches that a sequential read transferred."""
 
     size_bytes: int
     elapsed_s: float
 
 
 def read(client: FetchClient, ends: Mapping[int, int]) -> Read:
-    """Read every partition from offset 0 to its end (exclusive; the last batch may go beyond).
+    """Read every partition from offset 0 to its exclusive end offset. The last batch may extend beyond that offset.
 
-    Raises:
-        RequestFailedError: an error, or nothing came for five seconds.
-
+    Raises RequestFailedError after an error response, or after five seconds without records.
     """
     offsets = dict.fromkeys(ends, 0)
     size_bytes = 0

@@ -22,15 +22,13 @@ _FETCH_TIMEOUT_S = 900
 
 
 class KafkaUnavailableError(Exception):
-    """Apache Kafka cannot run here; the message says why, for a "skipped" line."""
+    """Apache Kafka cannot run on this machine. The message gives the reason for skipping it."""
 
 
 def ensure_jars(pom: Path = TOOLS) -> Path:
-    """Folder with all jars of a pom, fetched through Maven on the first call.
+    """Return the directory with all jars of a pom. The first call downloads them with Maven.
 
-    Raises:
-        KafkaUnavailableError: no suitable Java, no Maven, or Maven failed.
-
+    Raises KafkaUnavailableError if a suitable Java or Maven is missing, or if Maven fails.
     """
     _require_java()
     jars = REPOSITORY / ".cache" / f"{pom.parent.name}-{KAFKA_VERSION}"
@@ -42,7 +40,9 @@ def ensure_jars(pom: Path = TOOLS) -> Path:
 
 def _fetch_jars(pom: Path, jars: Path) -> Path:
     wanted = pom.read_text()
-    complete = jars / "complete"  # the pom, written last: an interrupted or outdated copy is repeated
+    complete = (
+        jars / "complete"
+    )  # a copy of the pom, written last, so that an interrupted or outdated download is repeated
     if complete.exists() and complete.read_text() == wanted:
         return jars
     maven = shutil.which("mvn")

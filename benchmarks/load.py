@@ -16,17 +16,17 @@ from benchmarks.login import Login
 
 RECORD_BYTES = 1024
 _IDLE_TIMEOUT_S = 60.0
-_CHUNK = 256  # records per partition before the next one gets some
-_CONSUME = 10_000  # records per call; the call waits until it has as many as asked for
-_POOL = 1024  # different values
+_CHUNK = 256  # consecutive records per partition
+_CONSUME = 10_000  # records per call, which blocks until it has that many
+_POOL = 1024  # distinct values
 
 
 class LoadError(Exception):
-    """Records were refused or lost, or nothing moved for a minute."""
+    """Records were rejected or lost, or the load made no progress for a minute."""
 
 
 class Moved(NamedTuple):
-    """What one run moved. Bytes are those of record values."""
+    """The data that one run transferred. Only record values count as bytes."""
 
     records: int
     value_bytes: int
@@ -47,13 +47,10 @@ def produce(
     batch_bytes: int,
     login: Login | None = None,
 ) -> Moved:
-    """Produce records round-robin to the partitions with acks=all, in batches of `batch_bytes`, and wait for all answers.
+    """Produce round-robin with acks=all, in batches of `batch_bytes`, and wait for all acknowledgements.
 
-    Long lingering makes every batch full; explicit partitions keep a partitioner's cost and luck out of it.
-
-    Raises:
-        LoadError: a record was refused, or nothing was acknowledged for a minute.
-
+    A long linger time fills every batch. Explicit partitions exclude the cost and the randomness of a partitioner. Raises
+    LoadError if a record is rejected or nothing is acknowledged for a minute.
     """
     problems: list[KafkaError] = []
     producer = Producer(
@@ -92,13 +89,10 @@ def produce(
 def commit(
     bootstrap: str, topic: str, partitions: Sequence[int], transactions: int, records: int
 ) -> list[float]:
-    """Write transactions of so many records, spread over the partitions, one after the other.
+    """Write consecutive transactions of the given size, spread over the partitions.
 
-    Returns the seconds of each commit, from the moment when all records of the transaction are acknowledged.
-
-    Raises:
-        LoadError: the broker refused something.
-
+    Returns the duration of each commit in seconds, measured from the acknowledgement of the transaction's last record.
+    Raises LoadError if the broker rejects a request.
     """
     producer = Producer(
         {
@@ -157,9 +151,7 @@ def fetch(
 ) -> Moved:
     """Read the first `records` records of a topic with librdkafka's default fetch sizes.
 
-    Raises:
-        LoadError: the broker answered with an error, or nothing came for a minute.
-
+    Raises LoadError after an error response, or after a minute without records.
     """
     consumer = _consumer(bootstrap, login)
     seen = value_bytes = 0
@@ -184,7 +176,7 @@ def fetch(
 
 
 def _consumer(bootstrap: str, login: Login | None = None) -> Consumer:
-    # The group is never joined (assign only), but librdkafka wants its name.
+    # The consumer never joins the group, but librdkafka requires a group id.
     return Consumer(
         {
             "bootstrap.servers": bootstrap,

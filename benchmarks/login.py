@@ -21,18 +21,18 @@ _HASH = "sha512"
 
 
 class LoginRefusedError(OSError):
-    """The broker did not let the client in."""
+    """The broker rejected the client's credentials."""
 
 
 class Login(NamedTuple):
-    """A user. The broker's certificate is not checked: that costs nothing once a connection stands."""
+    """A user's credentials. The broker's certificate is not verified, because that has no cost after the handshake."""
 
     user: str
     password: str
 
     @property
     def properties(self) -> dict[str, str | bool]:
-        """What librdkafka has to be told."""
+        """The librdkafka settings for this user."""
         return {
             "security.protocol": "SASL_SSL",
             "sasl.mechanism": MECHANISM,
@@ -42,7 +42,7 @@ class Login(NamedTuple):
         }
 
     def secure(self, plain: socket.socket) -> socket.socket:
-        """Return the connection with TLS and the login behind it. Raises OSError."""
+        """Perform the TLS handshake, authenticate, and return the connection. Raises OSError."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         encrypted = context.wrap_socket(plain)
@@ -66,7 +66,7 @@ class Login(NamedTuple):
 
 
 def _ask(connection: socket.socket, request: bytes) -> bytes:
-    """Send a request and return its answer behind the correlation id, if it has no error."""
+    """Send a request, check its error code, and return the response after the correlation id."""
     connection.sendall(request)
     with connection.makefile("rb") as answers:
         (length,) = struct.unpack(">i", answers.read(4) or b"\0\0\0\0")

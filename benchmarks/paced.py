@@ -26,11 +26,9 @@ _END_S = 60.0
 
 @contextmanager
 def writer(bootstrap: str, topic: str, partitions: int, bytes_per_s: int) -> Iterator[list[int]]:
-    """Write at a steady rate within the block; the list gets the number of bytes behind it.
+    """Write at a steady rate during the block. Afterwards, the yielded list holds the number of bytes written.
 
-    Raises:
-        LoadError: a record was refused, or the writer kept less than nine tenths of its rate.
-
+    Raises LoadError if a record was rejected or the writer reached less than 90 % of its rate.
     """
     command = [
         sys.executable,

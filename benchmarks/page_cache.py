@@ -13,7 +13,7 @@ from pathlib import Path
 _STEP_BYTES = 4 << 20
 _STEPS = 32
 _STEADY_ROUNDS = 4
-_FILE_BYTES = 4 << 40  # sparse: holes cost page cache when read, but no disk
+_FILE_BYTES = 4 << 40  # reading the holes of a sparse file fills the page cache but uses no disk
 
 
 class PageCacheFiller:
@@ -28,16 +28,17 @@ class PageCacheFiller:
         self._buffer = bytearray(_STEP_BYTES)
 
     def fill(self) -> int:
-        """Write dirty pages back, then use up free memory; return how many bytes were read."""
+        """Write back dirty pages, fill the free memory, and return the number of bytes read."""
         os.sync()
         began = self._at
         free, steady = free_bytes(), 0
         while self._at - began < self._limit_bytes:
-            # Always further holes: a page read twice would become harder to evict than the brokers' data.
+            # Always read new holes, because a page that is read twice would be harder to evict than the brokers' data.
             for _ in range(_STEPS):
                 self._at += os.preadv(self._file, [self._buffer], self._at % _FILE_BYTES)
             left = free_bytes()
-            # Full when the kernel evicts as much as we read; once may be another process giving memory back.
+            # The cache is full when the kernel evicts as much as we read. A single such sample could also result from
+            # another process freeing memory.
             steady = steady + 1 if free - left < _STEPS * _STEP_BYTES // 2 else 0
             if steady == _STEADY_ROUNDS:
                 break
@@ -45,13 +46,13 @@ class PageCacheFiller:
         return self._at - began
 
     def close(self) -> None:
-        """Give the memory back."""
+        """Release the memory."""
         os.close(self._file)
         self._path.unlink(missing_ok=True)
 
 
 def free_bytes() -> int:
-    """Memory that nothing uses, not even the page cache."""
+    """Return the memory that is unused, even by the page cache."""
     with Path("/proc/meminfo").open() as lines:
         for line in lines:
             if line.startswith("MemFree:"):

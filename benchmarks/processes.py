@@ -30,24 +30,22 @@ def _stat(pid: int) -> _Stat | None:
         text = (_PROC / str(pid) / "stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
         return None
-    # The command may hold blanks and parentheses: fields are counted from the last closing one.
+    # The command may contain spaces and parentheses, so fields are counted from the last closing parenthesis.
     fields = text[text.rindex(")") + 2 :].split()
-    # From field 3, state: 4 is ppid, 14-17 utime, stime and those of ended children, 22 starttime.
+    # The list starts at field 3 (state). Field 4 is ppid, 14-17 are utime, stime, cutime and cstime, and 22 is starttime.
     times = [int(field) for field in fields[11:15]]
     return _Stat(int(fields[1]), int(fields[19]), sum(times), sum(times[:2]))
 
 
 def exists(pid: int) -> bool:
-    """Whether there is a process of this id."""
+    """Return whether a process with this id exists."""
     return _stat(pid) is not None
 
 
 def start_ticks(pid: int) -> int:
-    """Return when the process started, in clock ticks since boot: with the pid, the identity of a process.
+    """Return the start time of a process in clock ticks since boot, which identifies it together with its pid.
 
-    Raises:
-        ProcessLookupError: it has ended.
-
+    Raises ProcessLookupError if the process has exited.
     """
     found = _stat(pid)
     if found is None:
@@ -56,12 +54,7 @@ def start_ticks(pid: int) -> int:
 
 
 def age_s(pid: int) -> float:
-    """Return for how long the process has run, in seconds.
-
-    Raises:
-        ProcessLookupError: it has ended.
-
-    """
+    """Return the age of a process in seconds. Raises ProcessLookupError if it has exited."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - start_ticks(pid) / _TICKS_PER_S
 
 
@@ -72,17 +65,15 @@ def tree(pid: int) -> list[int]:
         if entry.name.isdigit() and (found := _stat(int(entry.name))) is not None:
             children.setdefault(found.parent, []).append(int(entry.name))
     members = [pid]
-    for member in members:  # grows while it is walked: breadth first
+    for member in members:  # the list grows during this breadth-first walk
         members.extend(children.get(member, ()))
     return members
 
 
 def cpu_s(pids: list[int]) -> float:
-    """User and system time of the processes and of their ended children, in seconds (granularity one tick).
+    """Return the user and system seconds of the processes and their exited children, to one clock tick.
 
-    Raises:
-        ProcessLookupError: one of them has ended.
-
+    Raises ProcessLookupError if one of the processes has exited.
     """
     ticks = 0
     for pid in pids:
@@ -94,11 +85,9 @@ def cpu_s(pids: list[int]) -> float:
 
 
 def own_cpu_s(pid: int) -> float:
-    """User and system time of one process without that of its children, in seconds.
+    """Return the user and system seconds of one process without its children.
 
-    Raises:
-        ProcessLookupError: it has ended.
-
+    Raises ProcessLookupError if it has exited.
     """
     found = _stat(pid)
     if found is None:
@@ -113,7 +102,7 @@ def precise_cpu_s(pid: int) -> float:
 
 
 def machine_cpu_s() -> float:
-    """Return the time that the machine's processors have worked since boot, for whomever, in seconds (proc_stat(5))."""
+    """Return the machine's total busy CPU seconds since boot (see proc_stat(5))."""
     # cpu user nice system idle iowait irq softirq steal; guests are counted as user already.
     user, nice, system, _, _, irq, softirq, *_ = map(
         int, (_PROC / "stat").read_text().splitlines()[0].split()[1:]
@@ -122,7 +111,7 @@ def machine_cpu_s() -> float:
 
 
 def memory(pids: list[int]) -> Memory:
-    """Resident memory of the processes together (smaps_rollup)."""
+    """Return the total resident memory of the processes, from smaps_rollup."""
     rss = pss = 0
     for pid in pids:
         for line in (_PROC / str(pid) / "smaps_rollup").read_text().splitlines():

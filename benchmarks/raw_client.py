@@ -24,11 +24,11 @@ _CODE = struct.Struct(">h")
 
 
 class RequestFailedError(Exception):
-    """The broker answered a request of a raw client with an error, or closed the connection."""
+    """The broker returned an error to a raw client, or closed the connection."""
 
 
 class Latencies(NamedTuple):
-    """What one run of a raw client saw."""
+    """The latencies of one run of a raw client."""
 
     requests: int
     elapsed_s: float
@@ -53,7 +53,7 @@ class RawClient:
         self.socket.close()
 
     def ask(self, request: bytes) -> bytes:
-        """Send a framed request and return its answer without the length prefix."""
+        """Send a framed request and return its response without the length prefix."""
         self.socket.sendall(request)
         (length,) = struct.unpack(">i", self._exactly(4))
         return self._exactly(length)
@@ -68,7 +68,7 @@ class RawClient:
         return bytes(parts)
 
     def create_topic(self, topic: bytes, partitions: int) -> None:
-        """Create a topic (or find that it exists) and wait until every partition has a leader."""
+        """Create a topic if it is missing, and wait until every partition has a leader."""
         code, message = requests.create_topic_error(self.ask(requests.create_topic(topic, partitions, 1)))
         if code not in (0, requests.TOPIC_ALREADY_EXISTS):
             raise RequestFailedError(f"CreateTopics answered with error {code}: {message}")
@@ -85,7 +85,7 @@ class RawClient:
         raise RequestFailedError(f"no leaders for {topic.decode()} within {_TIMEOUT_S} s")
 
     def await_writable(self, topic: bytes, partitions: Sequence[int], data: bytes) -> None:
-        """Produce one batch to every partition: a broker may announce its leadership before it acts on it."""
+        """Produce one batch to every partition, because a broker may announce its leadership before it accepts writes."""
         deadline = time.monotonic() + _TIMEOUT_S
         for partition in partitions:
             while (code := self.produce_once(topic, partition, data)) != 0:
@@ -165,7 +165,7 @@ def saturated(
 
 
 class _Lane:
-    """One pipelined connection: a window of equal requests, told apart by their correlation ids."""
+    """One pipelined connection with a window of requests that differ only in their correlation ids."""
 
     def __init__(self, host: str, port: int, topic: bytes, partition: int, value: bytes, window: int) -> None:
         self.socket = RawClient(host, port).socket
@@ -187,7 +187,7 @@ class _Lane:
         self.socket.sendall(b"".join(parts))
 
     def receive(self, took_ns: list[int]) -> bool:
-        """Read what has arrived and refill the window; True once everything is answered."""
+        """Read the available responses and refill the window. Return True once all responses have arrived."""
         part = self.socket.recv(_RECV_BYTES)
         if not part:
             raise RequestFailedError("the broker closed the connection")
@@ -220,7 +220,7 @@ def _check(data: bytes | bytearray, at: int, layout: requests.ProduceAnswer, cor
 
 
 def latencies(took_ns: list[int], elapsed_ns: int) -> Latencies:
-    """Return what these requests add up to."""
+    """Return the latencies of these requests."""
     took_ns.sort()
 
     def at(share: float) -> float:
@@ -231,7 +231,7 @@ def latencies(took_ns: list[int], elapsed_ns: int) -> Latencies:
 
 @contextmanager
 def quiet() -> Iterator[None]:
-    """No garbage collection: its pauses would count as the broker's."""
+    """Disable garbage collection, whose pauses would be attributed to the broker."""
     gc.collect()
     gc.disable()
     try:

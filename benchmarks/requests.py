@@ -16,9 +16,9 @@ CLIENT_ID = b"strandline-benchmark"
 
 _PRODUCE, _FETCH, _METADATA, _CREATE_TOPICS = 0, 1, 3, 19
 _SASL_HANDSHAKE, _SASL_AUTHENTICATE = 17, 36
-_PRODUCE_VERSION = 9  # flexible, topics by name: what librdkafka's and kafka-python's generation sends
+_PRODUCE_VERSION = 9  # flexible, with topic names, as librdkafka and kafka-python send it
 _PRODUCE_TO_MANY_VERSION = 3  # the oldest one
-_FETCH_VERSION = 11  # the last one that is neither flexible nor wants topic ids (from 13 on)
+_FETCH_VERSION = 11  # the last version that is not flexible; topic ids start with version 13
 _METADATA_VERSION = 4
 _CREATE_TOPICS_VERSION = 4
 _REQUEST_TIMEOUT_MS = 30_000
@@ -64,7 +64,7 @@ def batch(values: list[bytes], timestamp_ms: int) -> Batch:
         body = b"\0\0" + _varint(index) + b"\x01" + _varint(len(value)) + value + b"\0"
         records += _varint(len(body)) + body
     last = len(values) - 1
-    # From the attributes on: what the checksum covers (DefaultRecordBatch).
+    # The checksum covers everything from the attributes onwards (see Kafka's DefaultRecordBatch).
     covered = struct.pack(">hiqqqhii", 0, last, timestamp_ms, timestamp_ms, -1, -1, -1, len(values)) + records
     data = struct.pack(">qiibI", 0, 9 + len(covered), -1, 2, crc32c.crc32c(covered)) + covered
     return Batch(data, len(values))
@@ -95,7 +95,7 @@ def produce_to_many(topics: Mapping[str, Sequence[int]], data: bytes, correlatio
 
 
 def produced_to_many(frame: bytes) -> Iterator[tuple[str, int, int]]:
-    """Yield (topic, partition, error code) of the answer."""
+    """Yield (topic, partition, error code) for each row of the response."""
     (topics,) = struct.unpack_from(">i", frame, 4)
     at = 8
     for _ in range(topics):
@@ -110,7 +110,7 @@ def produced_to_many(frame: bytes) -> Iterator[tuple[str, int, int]]:
 
 
 class ProduceAnswer(NamedTuple):
-    """Where a Produce v9 answer for one partition keeps its fields, counted from the correlation id."""
+    """The field positions in a Produce v9 response for one partition, counted from the correlation id."""
 
     size: int
     """Length of the whole frame with its prefix, when there are no errors."""
@@ -118,7 +118,7 @@ class ProduceAnswer(NamedTuple):
 
 
 def produce_answer(topic: bytes) -> ProduceAnswer:
-    """Return the layout of the answers to `produce(topic, ...)`."""
+    """Return the layout of the responses to `produce(topic, ...)`."""
     error_at = 4 + 1 + 1 + len(_compact(topic)) + 1 + 4
     size = 4 + error_at + 2 + 3 * 8 + 1 + 1 + 1 + 1 + 4 + 1
     return ProduceAnswer(size, error_at)
@@ -138,7 +138,7 @@ def fetch(
     body += struct.pack(">i", 1) + _string(topic) + struct.pack(">i", len(offsets))
     for partition, offset in offsets.items():
         body += struct.pack(">iiqqi", partition, -1, offset, -1, partition_max_bytes)
-    body += struct.pack(">i", 0) + _string(b"")  # nothing forgotten, no rack
+    body += struct.pack(">i", 0) + _string(b"")  # no forgotten topics, no rack
     return _framed(_FETCH, _FETCH_VERSION, correlation_id, body)
 
 
@@ -154,7 +154,7 @@ def metadata_of_all(correlation_id: int) -> bytes:
 
 
 def leaders(frame: bytes) -> list[tuple[int, int]] | None:
-    """Return (error code, leader) per partition of a Metadata v4 answer, None if the topic has an error."""
+    """Return (error code, leader) for each partition of a Metadata v4 response, or None if the topic has an error."""
     at = 4 + 4  # correlation id, throttle time
     (brokers,) = struct.unpack_from(">i", frame, at)
     at += 4
@@ -162,7 +162,7 @@ def leaders(frame: bytes) -> list[tuple[int, int]] | None:
         at = after_string(frame, at + 4) + 4
         at = after_string(frame, at)
     at = after_string(frame, at) + 4  # cluster id, controller id
-    at += 4  # topics: the one that was asked for
+    at += 4  # the number of topics, which is one
     (error,) = struct.unpack_from(">h", frame, at)
     at = after_string(frame, at + 2) + 1
     if error:
@@ -189,7 +189,7 @@ def create_topic(topic: bytes, partitions: int, correlation_id: int) -> bytes:
 
 
 def create_topic_error(frame: bytes) -> tuple[int, str]:
-    """Return error code and message of a CreateTopics v4 answer for one topic."""
+    """Return the error code and the message of a CreateTopics v4 response for one topic."""
     at = after_string(frame, 4 + 4 + 4)
     code, length = struct.unpack_from(">hh", frame, at)
     return code, frame[at + 4 : at + 4 + max(length, 0)].decode(errors="replace")
@@ -213,6 +213,6 @@ def _framed(key: int, version: int, correlation_id: int, body: bytes, *, flexibl
 
 
 def after_string(frame: bytes, at: int) -> int:
-    """Return the position behind a string with a length of two bytes, which may be null."""
+    """Return the position after a nullable string with a two-byte length."""
     length: int = struct.unpack_from(">h", frame, at)[0]
     return at + 2 + max(length, 0)

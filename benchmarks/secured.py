@@ -36,7 +36,7 @@ def _key_file(directory: Path) -> Path:
 
 
 def create_acls(broker: Broker, user: str) -> None:
-    """Let the user at the benchmark's topics and group by the last of many rules."""
+    """Create many ACLs, of which only the last give the user access to the benchmark's topics and group."""
 
     def rule(kind: ResourceType, prefix: str) -> AclBinding:
         return AclBinding(
@@ -57,7 +57,7 @@ def create_acls(broker: Broker, user: str) -> None:
 
 
 class SecuredStrandline(Strandline):
-    """`strandline dev` with such a listener."""
+    """`strandline dev` with a secured listener."""
 
     def __init__(self, directory: Path, label: str) -> None:
         self.login = Login("load", secrets.token_hex(16))
@@ -77,6 +77,6 @@ class SecuredStrandline(Strandline):
         self.label = label
 
     def start(self) -> None:
-        """Start it, and make the rules."""
+        """Start the broker and create the ACLs."""
         super().start()
         create_acls(self, self.login.user)

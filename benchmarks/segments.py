@@ -6,8 +6,8 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
-_HEADER = struct.Struct(">qiibIhiqqqhii")  # to the record count
-_OVERHEAD = 12  # offset and length, which the length does not count
+_HEADER = struct.Struct(">qiibIhiqqqhii")  # up to and including the record count
+_OVERHEAD = 12  # the offset and length fields, which the length excludes
 
 
 class Batches(NamedTuple):
@@ -24,7 +24,7 @@ class Batches(NamedTuple):
 
 
 def scan(directories: list[Path]) -> Batches:
-    """Walk over the batch headers of every `*.log` in the folders of some partitions."""
+    """Scan the batch headers of every `*.log` file in the given partition directories."""
     count = records = size_bytes = 0
     for directory in directories:
         for segment in sorted(directory.glob("*.log")):

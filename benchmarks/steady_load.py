@@ -48,7 +48,7 @@ class SteadyLoad:
         """What the client noticed and went on from: closed connections, time-outs."""
         self._topic = topic
         self._interval_s = interval_s
-        # (when it was sent, when it was acknowledged) of every record, in order of acknowledgement.
+        # The send time and the acknowledgement time of every record, in order of acknowledgement.
         self._acks: list[list[tuple[float, float]]] = [[] for _ in range(partitions)]
         self._stop = threading.Event()
         self._died: BaseException | None = None
@@ -79,13 +79,9 @@ class SteadyLoad:
         self._thread.join()
 
     def await_recovery(self, partitions: Iterable[int], since: float) -> float:
-        """Wait until each of the partitions has acknowledged a record sent after `since` (time.monotonic()).
+        """Wait until each partition has acknowledged a record that was sent after `since`, a time.monotonic() value.
 
-        Returns when the last of them first did.
-
-        Raises:
-            LoadError: one of them does not within two minutes, or the load has ended.
-
+        Returns the time at which the last partition did so. Raises LoadError after two minutes, or if the load has stopped.
         """
         deadline = time.monotonic() + _WAIT_S
         latest = 0.0
@@ -100,7 +96,7 @@ class SteadyLoad:
         return latest
 
     def longest_gap_s(self, begin: float, end: float) -> float:
-        """Return the longest time without an acknowledgement on any partition between two time.monotonic()."""
+        """Return the longest time without an acknowledgement on any partition, between two time.monotonic() values."""
         longest = 0.0
         for acks in self._acks:
             seen = [begin, *(acked for _, acked in acks if begin < acked < end), end]
@@ -108,7 +104,7 @@ class SteadyLoad:
         return longest
 
     def latencies_s(self, begin: float, end: float, partitions: Iterable[int] | None = None) -> list[float]:
-        """Return how long the records took that were sent between two time.monotonic(), to all partitions or some."""
+        """Return the latencies of the records that were sent between two time.monotonic() values."""
         chosen = range(len(self._acks)) if partitions is None else partitions
         return [
             acked - sent for number in chosen for sent, acked in self._acks[number] if begin <= sent < end

@@ -41,7 +41,7 @@ _KAFKA_JVM = (
     "-XX:+ExplicitGCInvokesConcurrent",
     "-Djava.awt.headless=true",
 )
-# As in the config/server.properties of the distribution; what is not named has Kafka's default.
+# The settings of the distribution's config/server.properties. All others have Kafka's defaults.
 _KAFKA_PROPERTIES = {
     "process.roles": "broker,controller",
     "node.id": "1",
@@ -67,11 +67,11 @@ _KAFKA_PROPERTIES = {
 
 
 class BrokerFailedError(Exception):
-    """A broker did not start, did not stop, or went away; the message ends with its last output."""
+    """A broker failed to start or stop, or exited unexpectedly. The message includes its last output."""
 
 
 class Broker(ABC):
-    """One single-node cluster. `start` may be called again after `stop`: the data stays."""
+    """A single-node cluster. `start` may be called again after `stop`, and keeps the data."""
 
     label: str
     """What the table calls it."""
@@ -99,13 +99,13 @@ class Broker(ABC):
 
     @property
     def main_pid(self) -> int:
-        """The process that was started: the broker itself, or what supervises it."""
+        """The id of the started process, which is the broker or its supervisor."""
         assert self._process is not None, "not started"
         return self._process.pid
 
     @abstractmethod
     def prepare(self) -> None:
-        """Do what comes once before the first start of a fresh directory, and is not start-up time."""
+        """Do the one-time setup of a new directory, which does not count as startup time."""
 
     @abstractmethod
     def _command(self) -> list[str]:
@@ -113,11 +113,11 @@ class Broker(ABC):
 
     @abstractmethod
     def broker_pids(self) -> list[int]:
-        """Return the broker process and its descendants, without what supervises it."""
+        """Return the broker process and its descendants, without the supervisor."""
 
     @abstractmethod
     def log_directory(self, topic: str, partition: int) -> Path:
-        """Folder with the segments of a partition, in Kafka's formats."""
+        """Return the directory with the segments of a partition, in Kafka's formats."""
 
     def supervisor_pids(self) -> list[int]:
         """Return every process of the system that is not the broker."""
@@ -125,7 +125,7 @@ class Broker(ABC):
         return [pid for pid in processes.tree(self.main_pid) if pid not in brokers]
 
     def exec(self) -> float:
-        """Start the process and return at once: the time.perf_counter() just before."""
+        """Start the process without waiting, and return the time.perf_counter() from just before the start."""
         assert self._process is None, "already started"
         with self._output.open("ab") as output:
             before = time.perf_counter()
@@ -139,17 +139,12 @@ class Broker(ABC):
         return before
 
     def start(self) -> None:
-        """Start it and wait until it answers.
-
-        Raises:
-            BrokerFailedError: it ended, or took longer than two minutes.
-
-        """
+        """Start the broker and wait until it responds. Raises BrokerFailedError if it exits or takes over two minutes."""
         self.exec()
         self.await_answers()
 
     def await_answers(self) -> None:
-        """Wait until it answers, after `exec`. Raises as `start` does."""
+        """Wait until the broker responds after `exec`. Raises the same errors as `start`."""
         deadline = time.monotonic() + _READY_TIMEOUT_S
         while not self._answers():
             self.check()
@@ -166,23 +161,13 @@ class Broker(ABC):
         return True
 
     def check(self) -> None:
-        """Assert that the process runs.
-
-        Raises:
-            BrokerFailedError: it has ended.
-
-        """
+        """Raise BrokerFailedError if the process has exited."""
         assert self._process is not None, "not started"
         if (status := self._process.poll()) is not None:
             raise BrokerFailedError(f"{self.label} exited with {status}: {self.tail()}")
 
     def wait_for_end(self) -> None:
-        """Wait until the process, which somebody has told to end, has ended; then it can be started again.
-
-        Raises:
-            BrokerFailedError: it still runs after a minute and a half.
-
-        """
+        """Wait until a signalled process has exited, so that it can be restarted. Raises BrokerFailedError after 90 s."""
         assert self._process is not None, "not started"
         try:
             self._process.wait(_STOP_TIMEOUT_S)
@@ -191,11 +176,11 @@ class Broker(ABC):
         self._process = None
 
     def discard(self) -> None:
-        """End all its processes at once, stopped or not: the data is not needed any more."""
+        """Kill all processes, including paused ones, because the data is no longer needed."""
         process, self._process = self._process, None
         if process is None:
             return
-        # Parents first: a supervisor that is gone starts nothing again.
+        # Kill parents first, so that the supervisor cannot restart a broker.
         members = processes.tree(process.pid) if process.poll() is None else []
         for pid in members:
             with suppress(ProcessLookupError):
@@ -203,7 +188,7 @@ class Broker(ABC):
         process.wait()
 
     def stop(self) -> int:
-        """Stop it gracefully (SIGTERM) and return its exit status; kill it when that takes too long."""
+        """Stop the process with SIGTERM and return its exit status. Kill it if that takes too long."""
         process, self._process = self._process, None
         if process is None:
             return 0
@@ -221,12 +206,12 @@ class Broker(ABC):
             ) from stuck
 
     def tail(self) -> str:
-        """Return the end of what the process printed, for messages."""
+        """Return the last lines of the process's output, for error messages."""
         return self._output.read_text(errors="replace")[-3000:] if self._output.exists() else ""
 
 
 class Strandline(Broker):
-    """`strandline dev` with one broker, or more: then `port` is that of broker 0, and broker i has port + i."""
+    """`strandline dev` with one or more brokers. Broker i listens on `port` + i."""
 
     def __init__(
         self,
@@ -237,13 +222,13 @@ class Strandline(Broker):
         brokers: int = 1,
         options: Sequence[str] = (),
     ) -> None:
-        """`options`: more arguments of `strandline dev`."""
+        """`options` are additional arguments for `strandline dev`."""
         super().__init__(directory)
         self.label = f"Strandline {flush}"
         self.brokers = brokers
         self._flush = flush
         self._options = list(options)
-        # Kafka has no bucket here either, so no topic is tiered unless it says so: what is compared is the same work.
+        # Kafka has no bucket in these benchmarks, so tiering is off by default and both systems do the same work.
         self._config = {"remote.storage.enable": "false", **(config or {})}
         self._data = directory / "data"
         self.store_file = self._data / "cluster.db"
@@ -266,7 +251,7 @@ class Strandline(Broker):
 
     def exec(self) -> float:
         """Start the supervisor, which starts the broker."""
-        self._output.write_bytes(b"")  # the ready line of an earlier start says nothing about this one
+        self._output.write_bytes(b"")  # discard the ready line of an earlier start
         return super().exec()
 
     def broker_pids(self) -> list[int]:
@@ -281,18 +266,18 @@ class Strandline(Broker):
         return processes.tree(pid)
 
     def pid_of(self, broker: int) -> int | None:
-        """Return the process id of one broker, None while it is down."""
+        """Return the process id of one broker, or None while it is down."""
         try:
             return int((self._data / f"broker-{broker}" / "pid").read_text())
         except (FileNotFoundError, ValueError):
             return None
 
     def log_directory(self, topic: str, partition: int, *, broker: int = 0) -> Path:
-        """Folder with the segments of a partition."""
+        """Return the directory with the segments of a partition."""
         return _find_one(self._data / f"broker-{broker}", f"{topic}-{partition}")
 
     def tail(self) -> str:
-        """Return the end of the supervisor's and of the brokers' output."""
+        """Return the last lines of output from the supervisor and the brokers."""
         logs = [
             f"--- {path}\n" + path.read_text(errors="replace")[-3000:]
             for path in sorted(self._data.glob("broker-*/broker.log"))
@@ -311,7 +296,7 @@ class Kafka(Broker):
         self._properties = directory / "server.properties"
 
     def prepare(self) -> None:
-        """Write the properties and format the storage, as Kafka wants it before the first start."""
+        """Write the properties and format the storage, as Kafka requires before the first start."""
         self.port = reserve_ports()
         controller = reserve_ports()
         self.format(
@@ -325,7 +310,7 @@ class Kafka(Broker):
         )
 
     def format(self, own: Mapping[str, str], cluster_id: str, *flags: str) -> None:
-        """Write the properties of this node, those given on top, and format its storage for a cluster."""
+        """Write this node's properties with the given overrides, and format its storage for a cluster."""
         ensure_jars()
         properties = _KAFKA_PROPERTIES | {"log.dirs": str(self._logs)} | dict(own) | self._config
         self._properties.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
@@ -342,7 +327,7 @@ class Kafka(Broker):
         return processes.tree(self.main_pid)
 
     def log_directory(self, topic: str, partition: int) -> Path:
-        """Folder with the segments of a partition."""
+        """Return the directory with the segments of a partition."""
         return self._logs / f"{topic}-{partition}"
 
 
@@ -352,12 +337,7 @@ def new_cluster_id() -> str:
 
 
 def strandline_executable() -> str:
-    """Return the `strandline` command of this interpreter's environment, else the one on the PATH.
-
-    Raises:
-        BrokerFailedError: it is not installed.
-
-    """
+    """Return the `strandline` command of this environment or from the PATH. Raises BrokerFailedError if it is missing."""
     beside = Path(sys.executable).with_name("strandline")
     found = str(beside) if beside.exists() else shutil.which("strandline")
     if found is None:
@@ -366,12 +346,7 @@ def strandline_executable() -> str:
 
 
 def run_to_end(command: Sequence[str], *, timeout_s: float = 120.0, stdin: bytes = b"") -> bytes:
-    """Run a program and return what it printed on standard output.
-
-    Raises:
-        BrokerFailedError: it failed; the message holds its output.
-
-    """
+    """Run a program and return its standard output. Raises BrokerFailedError with the output if it fails."""
     done = subprocess.run(command, input=stdin, capture_output=True, timeout=timeout_s, check=False)
     if done.returncode != 0:
         shown = (done.stdout + done.stderr).decode(errors="replace")[-4000:]

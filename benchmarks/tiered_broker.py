@@ -51,7 +51,7 @@ class TieredBroker(Strandline):
         return ",".join(f"{HOST}:{self.port + broker}" for broker in range(self.brokers))
 
     def _answers(self) -> bool:
-        """Wait for HTTP as well, which brokers begin to serve a little later."""
+        """Also wait for the HTTP port, which brokers open slightly later."""
         if not super()._answers():
             return False
         try:
@@ -75,12 +75,12 @@ class TieredBroker(Strandline):
         self.wait_until(led, f"{topic} has leaders")
 
     def rows(self, topic: str, broker: int = 0) -> dict[int, dict[str, Any]]:
-        """Return what a broker shows of its partitions of a topic."""
+        """Return a broker's reports for its partitions of a topic."""
         answer = json.loads(self._get(broker, f"/v1/partitions?topic={topic}"))
         return {row["partition"]: row for row in answer["partitions"]}
 
     def led(self, topic: str) -> dict[int, dict[str, Any]]:
-        """Return what their leaders show of the partitions of a topic; `broker` says who that is."""
+        """Return the leaders' reports for the partitions of a topic. `broker` identifies the leader in each."""
         return {
             partition: {**row, "broker": broker}
             for broker in range(self.brokers)
@@ -89,7 +89,7 @@ class TieredBroker(Strandline):
         }
 
     def counter(self, name: str, labels: str = "", broker: int = 0) -> float:
-        """Return a metric, summed over what `labels` leaves open; `labels` as in `kind="get"`."""
+        """Return the sum of a metric over the series that match `labels`, such as `kind="get"`."""
         total = 0.0
         for line in self._get(broker, "/metrics").decode().splitlines():
             full, _, value = line.rpartition(" ")
@@ -99,7 +99,7 @@ class TieredBroker(Strandline):
         return total
 
     def requests(self, kind: str, broker: int = 0) -> float:
-        """Return how many requests of a kind the bucket got: put, get, list, delete."""
+        """Return the number of bucket requests of one kind: put, get, list or delete."""
         return self.counter("strandline_tier_requests_total", f'kind="{kind}"', broker)
 
     def log_files(self, topic: str, broker: int = 0) -> list[Path]:
@@ -107,7 +107,7 @@ class TieredBroker(Strandline):
         return sorted((self._data / f"broker-{broker}" / "data").glob(f"{topic}-*/*.log"))
 
     def await_tail_only(self, topic: str, partitions: int, broker: int = 0) -> None:
-        """Wait until all but the open segment of each partition is in the bucket, and only there. Raises LoadError."""
+        """Wait until all sealed segments are uploaded and deleted locally. Raises LoadError."""
         self.wait_until(
             lambda: (
                 len(self.log_files(topic, broker)) == partitions
@@ -117,7 +117,7 @@ class TieredBroker(Strandline):
         )
 
     def await_manifests(self, topic: str, partitions: int) -> dict[int, int]:
-        """Wait until the leader can read the bucket; return where the local log of each partition begins."""
+        """Wait until the leader can read the bucket, and return the local start offset of each partition."""
 
         def loaded() -> bool:
             rows = self.rows(topic)
@@ -129,7 +129,7 @@ class TieredBroker(Strandline):
         return {partition: row["localLogStartOffset"] for partition, row in self.rows(topic).items()}
 
     def settle(self) -> None:
-        """Wait until the brokers rest: what they do behind their start is not part of a load. Raises LoadError."""
+        """Wait until the brokers are idle, so that their startup work is not measured. Raises LoadError."""
 
         def at_rest() -> bool:
             before = processes.cpu_s(self.broker_pids())
@@ -139,7 +139,7 @@ class TieredBroker(Strandline):
         self.wait_until(at_rest, "the brokers rest", timeout_s=30.0)
 
     def wait_until(self, condition: Callable[[], bool], what: str, timeout_s: float = _WAIT_S) -> None:
-        """Ask until the condition holds. Raises LoadError."""
+        """Poll until the condition is true. Raises LoadError."""
         deadline = time.monotonic() + timeout_s
         while not condition():
             self.check()

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 
 
 async def main() -> None:
-    """Make it. Raises KeyError for a variable that is not set, ClientError."""
+    """Create the bucket. Raises KeyError if a variable is unset, or ClientError."""
     client = get_session().create_client(
         "s3",
         endpoint_url=os.environ["E2E_S3_ENDPOINT"],

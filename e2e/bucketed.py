@@ -34,7 +34,7 @@ def secret(bucket: Bucket) -> dict[str, Any]:
 
 
 def cluster(environment: Environment, name: str, bucket: Bucket, prefix: str) -> dict[str, Any]:
-    """Return a Cluster of three brokers that tiers below a prefix of the bucket, and leaves nothing behind."""
+    """Return a Cluster of three brokers that tiers to a prefix of the bucket, and whose deletion removes its data."""
     return {
         "apiVersion": "strandline.io/v1alpha1",
         "kind": "Cluster",
@@ -58,7 +58,7 @@ def cluster(environment: Environment, name: str, bucket: Bucket, prefix: str) ->
 
 
 def topic(cluster_name: str) -> dict[str, Any]:
-    """Return the Topic: small segments, and little on the volumes."""
+    """Return a Topic with small segments and short local retention."""
     return {
         "apiVersion": "strandline.io/v1alpha1",
         "kind": "Topic",
@@ -73,7 +73,7 @@ def topic(cluster_name: str) -> dict[str, Any]:
 
 
 def value(partition: int, number: int) -> bytes:
-    """Return what is written at one offset."""
+    """Return the value of the record at an offset."""
     return random.Random(f"{partition} {number}").randbytes(RECORD_BYTES)
 
 

@@ -35,7 +35,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_ignore_collect(config: pytest.Config) -> bool | None:
     if "e2e" not in str(config.getoption("-m")):
         return True
-    with warnings.catch_warnings():  # kafka-python's own, on import
+    with warnings.catch_warnings():  # kafka-python warns when it is imported
         warnings.simplefilter("ignore", DeprecationWarning)
         import kafka  # type: ignore[import-untyped]  # noqa: F401
     return None
@@ -83,7 +83,7 @@ def measured(environment: Environment) -> Measured:
 
 @pytest.fixture
 def hooks(environment: Environment) -> Hooks:
-    """What can be done to nodes. Skips where nothing can."""
+    """The node operations. The test is skipped if none are available."""
     if environment.hooks is None:
         pytest.skip("E2E_HOOKS is not set: nothing can be done to the machines of this cluster")
     return environment.hooks
@@ -106,7 +106,7 @@ def operator(kube: Kube, install_log: list[str]) -> Kube:
 
 @pytest.fixture(scope="session")
 def demo(operator: Kube, measured: Measured) -> Demo:
-    """The Cluster of the examples with a second listener for clients outside; well when a test begins."""
+    """The example Cluster with an additional external listener. It is healthy when a test begins."""
     from e2e.demo import Demo
 
     cluster = Demo(operator, NAMESPACE)
@@ -121,7 +121,7 @@ def demo(operator: Kube, measured: Measured) -> Demo:
 
 @pytest.fixture
 def bucket() -> dict[str, str]:
-    """The bucket and how pods reach it; it exists and holds nothing that is needed."""
+    """The bucket and its address for pods. The bucket exists, and its contents are disposable."""
     names = ("E2E_S3_ENDPOINT", "E2E_S3_BUCKET", "E2E_S3_ACCESS_KEY", "E2E_S3_SECRET_KEY")
     missing = [name for name in names if not os.environ.get(name)]
     if missing:
@@ -138,6 +138,6 @@ def operator_node(operator: Kube) -> str:
 
 @pytest.fixture(autouse=True)
 def well(request: pytest.FixtureRequest) -> None:
-    """Let no test begin with what another one broke."""
+    """Ensure that no test starts with damage from an earlier one."""
     if "demo" in request.fixturenames:
         request.getfixturevalue("demo").wait_until_ready()

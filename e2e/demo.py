@@ -16,7 +16,7 @@ READY_S = 300.0
 
 @dataclass(frozen=True, slots=True)
 class BrokerPod:
-    """A broker's pod as its status shows it. `container_id` is as the node's runtime knows it, empty while none runs."""
+    """The status of a broker's pod. `container_id` is the id in the node's runtime, or empty while no container runs."""
 
     broker_id: int
     name: str
@@ -39,7 +39,7 @@ class Demo:
     name: str = "demo"
 
     def add_outside_listener(self) -> None:
-        """Let clients outside the cluster in: brokers restart one by one."""
+        """Add a listener for external clients, which causes a rolling restart."""
         inside = {"name": "PLAIN", "port": 9092}
         self.patch({"listeners": [inside, self.kube.environment.outside_listener()]})
         wait_for(self._has_outside_service, READY_S, "the Service of the listener")
@@ -50,7 +50,7 @@ class Demo:
         return f"service/{self.name}-bootstrap-outside" in names.split()
 
     def patch(self, spec: dict[str, Any]) -> None:
-        """Merge into the Cluster's spec."""
+        """Merge a patch into the Cluster's spec."""
         self.kube.patch(self.namespace, "clusters", self.name, {"spec": spec})
 
     def cluster(self) -> dict[str, Any]:
@@ -60,11 +60,11 @@ class Demo:
         return found
 
     def wait_until_ready(self, timeout_s: float = READY_S) -> None:
-        """Wait until the Cluster is ready, nothing is out of sync, and all pods are ready and as asked for."""
+        """Wait until the Cluster is ready, all replicas are in sync, and all pods are ready and up to date."""
         wait_for(self.is_well, timeout_s, f"{self.name} to be well: {self._doing()}")
 
     def is_well(self) -> bool:
-        """Say whether it is ready, nothing is out of sync, and nothing is left to do."""
+        """Return whether the Cluster is ready, all replicas are in sync, and no change is in progress."""
         cluster = self.cluster()
         status = cluster.get("status") or {}
         if not is_ready(cluster) or status.get("underReplicated") or status.get("offline"):
@@ -106,7 +106,7 @@ class Demo:
         return f"kubectl -n {self.namespace} describe cluster {self.name}"
 
     def brokers(self) -> list[BrokerPod]:
-        """Return the brokers' pods by broker id; those that are going are not ready."""
+        """Return the brokers' pods by broker id. Terminating pods count as not ready."""
         pods = self.kube.core.list_namespaced_pod(
             self.namespace, label_selector=f"strandline.io/cluster={self.name}", _request_timeout=15
         ).items
@@ -118,11 +118,11 @@ class Demo:
         return next(pod for pod in self.brokers() if pod.broker_id == broker_id)
 
     def delete_pod(self, pod: BrokerPod, *options: str) -> None:
-        """Ask for the end of a pod."""
+        """Request the deletion of a pod."""
         self.kube.kubectl("delete", "pod", "--namespace", self.namespace, pod.name, "--wait=false", *options)
 
     def leaderships(self, topic: str) -> dict[int, tuple[int, int]]:
-        """Return the leader of every partition of a topic, -1 for none, and its leader epoch."""
+        """Return the leader (-1 for none) and the leader epoch of every partition of a topic."""
         slices = self.kube.customs(self.namespace, "partitionsets", f"strandline.io/cluster={self.name}")
         found: dict[int, tuple[int, int]] = {}
         for slice_ in slices:
@@ -142,7 +142,7 @@ class Demo:
         ]
 
     def victim(self, topic: str, spared_node: str = "") -> tuple[BrokerPod, list[int]]:
-        """Return the broker that leads most partitions of a topic, and these; none on `spared_node`."""
+        """Return the broker outside `spared_node` that leads the most partitions of a topic, and those partitions."""
         counts = Counter(leader for leader, _ in self.leaderships(topic).values())
         pods = [pod for pod in self.brokers() if pod.node != spared_node]
         pod = max(pods, key=lambda pod: counts[pod.broker_id])
@@ -151,7 +151,7 @@ class Demo:
         return pod, partitions
 
     def outside(self) -> str:
-        """Return where clients outside the cluster connect to first: the mapped ports, or a port of every node."""
+        """Return the bootstrap address for external clients: the mapped ports, or a port on every node."""
         spec = self.cluster()["spec"]
         for listener in spec["listeners"]:
             if "advertisedPort" in listener:
@@ -173,7 +173,7 @@ class Demo:
         ]
 
     def inside(self) -> str:
-        """Return where clients in pods connect to first."""
+        """Return the bootstrap address for clients in pods."""
         return f"{self.name}-bootstrap.{self.namespace}.svc:9092"
 
 

@@ -33,28 +33,28 @@ PORTS_PER_CLUSTER = 8
 
 
 class MissingError(Exception):
-    """Something that the tests need is missing; the text says what."""
+    """A prerequisite of the tests is missing. The message names it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hooks:
-    """A program of the laboratory or of kind, called as `PROGRAM VERB ARGUMENT...`; it fails if it cannot.
+    """A program for the lab or for kind, called as `PROGRAM VERB ARGUMENT...`. It fails if it cannot perform the verb.
 
-    - `node-off NODE`, `node-on NODE`: power; off is sudden, and `node-on` returns when the node's kubelet answers;
-    - `signal NODE CONTAINER SIGNAL`: to the first process of a container, given by its id in the pod's status;
-    - `api-down`, `api-up`: the API server ends at once, and answers again when `api-up` returns.
+    - `node-off NODE` cuts a node's power. `node-on NODE` restores it and returns when the kubelet responds.
+    - `signal NODE CONTAINER SIGNAL` signals the first process of a container, identified by its id in the pod's status.
+    - `api-down` kills the API server. `api-up` restarts it and returns when it responds.
     """
 
     program: str
 
     def __call__(self, verb: str, *arguments: str, timeout_s: float = 300.0) -> None:
-        """Call it. Raises CalledProcessError, TimeoutExpired."""
+        """Run the program. Raises CalledProcessError or TimeoutExpired."""
         subprocess.run([self.program, verb, *arguments], check=True, timeout=timeout_s)
 
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """All settings; `hooks` is None where nothing can be done to nodes."""
+    """All settings. `hooks` is None if node operations are unavailable."""
 
     kubeconfig: Path
     image: str
@@ -70,7 +70,7 @@ class Environment:
 
     @classmethod
     def read(cls, variables: Mapping[str, str] = os.environ) -> Environment:
-        """Read it. Raises MissingError."""
+        """Read the settings from the environment. Raises MissingError."""
         missing = [
             name for name in ("KUBECONFIG", "E2E_IMAGE", "E2E_CLIENT_IMAGE") if not variables.get(name)
         ]
@@ -102,7 +102,7 @@ class Environment:
 
     @property
     def repository_and_tag(self) -> tuple[str, str]:
-        """The image as the chart takes it."""
+        """The image's repository and tag, as the chart's values need them."""
         repository, _, tag = self.image.rpartition(":")
         return repository, tag
 

@@ -53,18 +53,18 @@ def reset(kube: Kube) -> None:
 
 
 def clean_up(kube: Kube, system: str, *namespaces: str) -> None:
-    """Remove what a run made, also one that was interrupted. The definitions stay, as Helm leaves them."""
+    """Remove the objects of a run, even an interrupted one. The CRDs stay, as after `helm uninstall`."""
     kube.helm("uninstall", RELEASE, "--namespace", system, "--ignore-not-found", "--wait")
     for namespace in namespaces:
         remove_namespace(kube, namespace)
 
 
 def remove_namespace(kube: Kube, namespace: str, *, by_force: bool = True) -> None:
-    """Delete a namespace with all that is in it. `by_force`: also where no operator runs that lets go of its objects."""
+    """Delete a namespace and its contents. With `by_force`, this works even if no operator removes the finalizers."""
     for plural in ("topics", "clusters") if by_force else ():
         if _kind_exists(kube, plural):
             for obj in kube.customs(namespace, plural):
-                # Without an operator nobody else would take them off.
+                # Without an operator, the finalizers would never be removed.
                 kube.patch(namespace, plural, obj["metadata"]["name"], {"metadata": {"finalizers": None}})
     kube.kubectl("delete", "namespace", namespace, "--ignore-not-found", "--wait=false")
     wait_for(lambda: not _namespace_exists(kube, namespace), _GONE_S, f"namespace {namespace} to be gone")
@@ -87,7 +87,7 @@ def _namespace_exists(kube: Kube, namespace: str) -> bool:
 
 
 def start_client(kube: Kube, namespace: str) -> None:
-    """Make the namespace, and a pod in it that has Kafka clients and waits."""
+    """Create the namespace and an idle pod with Kafka clients."""
     kube.kubectl("create", "namespace", namespace)
     container = {
         "name": "client",
@@ -113,7 +113,7 @@ def start_client(kube: Kube, namespace: str) -> None:
 def in_client(
     kube: Kube, namespace: str, *command: str, stdin: IO[bytes] | None = None, timeout_s: float = 600
 ) -> str:
-    """Run a program in that pod; return what it printed. Raises AssertionError with its complaint."""
+    """Run a program in the client pod and return its output. Raises AssertionError with its error output."""
     options = ("--stdin",) if stdin is not None else ()
     return kube.kubectl(
         "exec",
@@ -129,15 +129,15 @@ def in_client(
 
 
 def copy_to_client(kube: Kube, namespace: str, path: Path) -> None:
-    """Copy a file into the folder `/data` of that pod."""
+    """Copy a file into the client pod's `/data` directory."""
     with path.open("rb") as content:
         in_client(kube, namespace, "sh", "-c", f"cat > /data/{path.name}", stdin=content)
 
 
 def apply_examples(kube: Kube, namespace: str) -> float:
-    """Apply the examples as they are; return the seconds until a client in a pod had its first record acknowledged.
+    """Apply the unmodified examples, and return the seconds until a client's first record is acknowledged.
 
-    The client is there before, and nothing else: what is measured is operator, scheduler, kubelets and brokers.
+    Only the client's pod exists in advance, so the time covers the operator, the scheduler, the kubelets and the brokers.
     """
     copy_to_client(kube, namespace, FIRST_ACK)
     program = ("python3", f"/data/{FIRST_ACK.name}", "demo-bootstrap:9092", "hello")

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Kube:
-    """Everything is done with the rights of the kubeconfig."""
+    """Performs all operations with the permissions of the kubeconfig."""
 
     def __init__(self, environment: Environment) -> None:
         self.environment = environment
@@ -28,11 +28,11 @@ class Kube:
         self._custom = kubernetes.client.CustomObjectsApi(api)
 
     def kubectl(self, *arguments: str, stdin: IO[bytes] | None = None, timeout_s: float = 120.0) -> str:
-        """Run kubectl, on the file `stdin`; return what it printed. Raises AssertionError with its complaint."""
+        """Run kubectl with `stdin` as its input, and return its output. Raises AssertionError with its error output."""
         return self._run(self.environment.kubectl, arguments, stdin, timeout_s)
 
     def helm(self, *arguments: str, timeout_s: float = 300.0) -> str:
-        """Run helm; return what it printed. Raises AssertionError with its complaint."""
+        """Run helm and return its output. Raises AssertionError with its error output."""
         return self._run(self.environment.helm, arguments, None, timeout_s)
 
     def start_kubectl(self, *arguments: str) -> subprocess.Popen[str]:
@@ -62,7 +62,7 @@ class Kube:
         return done.stdout
 
     def custom(self, namespace: str, plural: str, name: str) -> dict[str, Any] | None:
-        """Return a Cluster, Topic or ClusterState; None if there is none."""
+        """Return a Cluster, Topic or ClusterState, or None if it does not exist."""
         try:
             found: dict[str, Any] = self._custom.get_namespaced_custom_object(
                 GROUP, VERSION, namespace, plural, name, _request_timeout=_REQUEST_TIMEOUT_S
@@ -74,14 +74,14 @@ class Kube:
         return found
 
     def customs(self, namespace: str, plural: str, selector: str = "") -> list[dict[str, Any]]:
-        """Return all objects of a kind of ours."""
+        """Return all objects of a Strandline kind."""
         found: list[dict[str, Any]] = self._custom.list_namespaced_custom_object(
             GROUP, VERSION, namespace, plural, label_selector=selector, _request_timeout=_REQUEST_TIMEOUT_S
         )["items"]
         return found
 
     def patch(self, namespace: str, plural: str, name: str, patch: dict[str, Any]) -> None:
-        """Merge into an object of ours."""
+        """Merge a patch into a Strandline object."""
         self._custom.patch_namespaced_custom_object(
             GROUP, VERSION, namespace, plural, name, patch, _request_timeout=_REQUEST_TIMEOUT_S
         )
@@ -102,14 +102,14 @@ def condition(obj: dict[str, Any] | None, kind: str) -> dict[str, Any]:
 
 
 def is_ready(obj: dict[str, Any] | None) -> bool:
-    """Say whether an object is ready, and its status speaks of its newest spec."""
+    """Return whether an object is ready and its status reflects its latest spec."""
     if obj is None or (obj.get("status") or {}).get("observedGeneration") != obj["metadata"]["generation"]:
         return False
     return condition(obj, "Ready").get("status") == "True"
 
 
 def wait_for(look: Callable[[], T], timeout_s: float, what: str, interval_s: float = _LOOK_INTERVAL_S) -> T:
-    """Return the first true value of `look`. Raises AssertionError naming `what` when the time is over."""
+    """Return the first true result of `look`. On a timeout, raise an AssertionError that names `what`."""
     deadline = time.monotonic() + timeout_s
     while True:
         found = look()

@@ -23,9 +23,9 @@ _RECOVERY_S = 120.0
 
 
 class Underway:
-    """Two producers and a reader of a topic of its own, `topic`, from `with` to the end of the block.
+    """Runs two producers and a consumer on a dedicated topic for the duration of a `with` block.
 
-    Times are seconds of the monotonic clock. `check` is called at the end of a block that did not fail.
+    Times are seconds on the monotonic clock. `check` runs at the end of the block unless the block failed.
     """
 
     def __init__(self, demo: Demo, *, records_per_s: int = 100) -> None:
@@ -63,7 +63,7 @@ class Underway:
         self._check()
 
     def recovery(self, partitions: Iterable[int], since: float, timeout_s: float = _RECOVERY_S) -> float:
-        """Wait until each partition has an acknowledged record that was sent after `since`; return when the last had."""
+        """Wait until each partition has acknowledged a record sent after `since`, and return when the last one did."""
         wanted = list(partitions)
 
         def look() -> float | None:

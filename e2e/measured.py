@@ -7,7 +7,7 @@ import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-# In the order of the documentation; `MEASURES` is all that a test may note.
+# Every measurement that a test may record, in the order of the documentation.
 MEASURES = {
     "first-ack": "`kubectl apply` of Cluster and Topic to the first acknowledged record",
     "ready": "`kubectl apply` to all brokers ready",
@@ -41,7 +41,7 @@ DATA = {
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """One measured time; `load` is the machine's average over a minute when it was noted, None if that is not known."""
+    """One measured time. `load` is the machine's one-minute load average at that moment, or None if it is unknown."""
 
     seconds: float
     remark: str
@@ -49,7 +49,7 @@ class Measurement:
 
 
 class Measured:
-    """What was measured so far. A run of some tests keeps what earlier runs found of the others."""
+    """The measurements so far. A partial run keeps the earlier results of the other tests."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -60,7 +60,7 @@ class Measured:
         self.noted: list[str] = []
 
     def note(self, measure: str, seconds: float, remark: str = "") -> None:
-        """Keep a measured time."""
+        """Record a measured time."""
         assert measure in MEASURES
         load = round(os.getloadavg()[0], 1)
         self.times[measure] = Measurement(round(seconds, 2), remark, load)
@@ -68,14 +68,14 @@ class Measured:
         self._keep()
 
     def came_back(self, where: str, lines: list[str]) -> None:
-        """Keep what the program that compares real data printed."""
+        """Record the output of the program that compares real data."""
         assert where in DATA
         self.data[where] = lines
         self.noted += [f"            {where}: {line}" for line in lines]
         self._keep()
 
     def saw(self, what: str, lines: list[str]) -> None:
-        """Keep what a user saw while something was done."""
+        """Record the output that a user saw during an operation."""
         self.seen[what] = lines
         self.noted += lines
         self._keep()

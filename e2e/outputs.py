@@ -47,7 +47,7 @@ def main() -> int:
 
 
 def printed(kube: Kube) -> dict[str, str]:
-    """Return what kubectl prints of the examples, by the name of the part."""
+    """Return kubectl's output for the examples, keyed by the name of the part."""
     commands = {"get-wide": f"get clusters,topics --namespace {NAMESPACE} --output wide"}
     with _examples(kube):
         return {name: _block(command, kube) for name, command in commands.items()}
@@ -55,7 +55,7 @@ def printed(kube: Kube) -> dict[str, str]:
 
 @contextmanager
 def _examples(kube: Kube) -> Iterator[None]:
-    """The examples, ready, in a namespace of their own."""
+    """Apply the examples in a separate namespace and wait until they are ready."""
     files = [text for path in EXAMPLES for text in ("--filename", str(path))]
     kube.kubectl("create", "namespace", NAMESPACE)
     try:
@@ -64,7 +64,7 @@ def _examples(kube: Kube) -> Iterator[None]:
         wait_for(lambda: is_ready(kube.custom(NAMESPACE, "topics", "hello")), _READY_S, "the Topic")
         yield
     finally:
-        # While its Cluster exists, so that the operator takes the finalizers off.
+        # Delete these objects while their Cluster exists, so that the operator removes the finalizers.
         kube.kubectl(
             "delete", "topics,clusters", "--all", "--namespace", NAMESPACE, "--timeout=180s", timeout_s=200
         )

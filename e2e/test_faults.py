@@ -21,7 +21,7 @@ TIMEOUT_S = 120.0
 
 
 class Fault:
-    """Breaks the broker that leads most of a loaded topic, and measures how long the worst of its partitions rested."""
+    """Breaks the broker that leads most partitions of a loaded topic, and measures their longest write outage."""
 
     def __init__(self, demo: Demo, measured: Measured, measure: str) -> None:
         self._demo = demo
@@ -30,7 +30,7 @@ class Fault:
 
     @contextmanager
     def at(self, break_it: Callable[[BrokerPod], None], spared_node: str = "") -> Iterator[None]:
-        """Break it. The block runs when the partitions are written again; then all must become well."""
+        """Inject the fault. The block runs once the partitions accept writes again, and then the cluster must recover."""
         with Underway(self._demo) as load:
             pod, partitions = self._demo.victim(load.topic, spared_node)
             before = self._demo.leaderships(load.topic)
@@ -40,7 +40,7 @@ class Fault:
             load.recovery(partitions, time.monotonic())
             yield
             self._demo.wait_until_ready()
-            # To the end: what was asked for only now may have begun to hurt later, and coming back may hurt too.
+            # Measure up to the end, because the fault may take effect late and the recovery may interrupt writes too.
             gap_s = load.longest_gap(began, load.recovery(partitions, time.monotonic()), partitions)
         remark = f"{pod.name}, leader of {len(partitions)} partitions; {load.summary}"
         self._measured.note(self._measure, gap_s, remark)

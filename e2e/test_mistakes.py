@@ -32,14 +32,14 @@ TOPIC: dict[str, Any] = {"clusterRef": {"name": "shop"}, "partitions": 3, "repli
 
 @dataclass(frozen=True, slots=True)
 class Shop:
-    """A Cluster `shop` with a Topic `orders`, and the folder for manifests."""
+    """A Cluster `shop` with a Topic `orders`, and the directory for manifests."""
 
     kube: Kube
     folder: Path
     cluster: Demo
 
     def apply(self, kind: str, name: str, spec: dict[str, Any]) -> None:
-        """`kubectl apply` a manifest. Raises AssertionError with the API server's complaint."""
+        """Apply a manifest with `kubectl apply`. Raises AssertionError with the API server's error."""
         manifest = {
             "apiVersion": "strandline.io/v1alpha1",
             "kind": kind,
@@ -55,7 +55,7 @@ class Shop:
         return {pod.uid for pod in self.cluster.brokers()}
 
     def says(self, text: str, kind: str = "") -> str:
-        """Wait until a condition of the Cluster (of this type) says so; return what it says."""
+        """Wait until a condition of the Cluster (of this type) contains the text, and return the condition's text."""
 
         def look() -> str:
             conditions = (self.cluster.cluster().get("status") or {}).get("conditions") or ()
@@ -65,7 +65,7 @@ class Shop:
         return wait_for(look, SEEN_S, f"a condition of the Cluster that says {text!r}")
 
     def heal(self) -> float:
-        """Apply the old manifests; return the seconds until all is well."""
+        """Apply the previous manifests, and return the seconds until the Cluster is healthy."""
         began = time.monotonic()
         self.apply("Cluster", "shop", SPEC)
         self.apply("Topic", "orders", TOPIC)
@@ -130,7 +130,7 @@ def test_a_rollout_that_breaks_startup_stops_at_the_first_broker(
 
 
 def test_resources_that_no_node_has(shop: Shop) -> None:
-    """A value of the installation: it reaches every Cluster, here without waiting for one another."""
+    """The resources are a chart value, so the change reaches every Cluster. Here they do not wait for each other."""
     before = shop.pods()
     upgrade = ("upgrade", RELEASE, str(CHART), "--namespace", SYSTEM, "--reuse-values", "--wait", "--set")
     shop.kube.helm(*upgrade, "brokers.resources.requests.memory=900Ti,brokers.clustersAtOnce=9")
@@ -174,7 +174,7 @@ def test_a_quota_is_named_and_holds_up_nothing_else(shop: Shop) -> None:
 )
 @pytest.mark.parametrize("kind", ["Cluster", "Topic"])
 def test_invalid_settings_leave_the_pods_unchanged(shop: Shop, kind: str, config: dict[str, Any]) -> None:
-    """Refused at once, accepted for what it means, or named in a condition: never taken in silence."""
+    """An invalid setting is rejected, normalized or reported in a condition. It is never ignored silently."""
     name, spec = ("shop", SPEC) if kind == "Cluster" else ("orders", TOPIC)
     before = shop.pods()
     try:
@@ -206,7 +206,7 @@ def test_an_invalid_object_name_points_to_spec_topic_name(shop: Shop) -> None:
 
 
 def test_a_storage_class_that_does_not_exist(operator: Kube, shop: Shop) -> None:
-    """Nothing can be applied over it: the class of a Cluster is immutable. Deleted and applied again, it is well."""
+    """A Cluster's storage class is immutable, so the fix is to delete the Cluster and apply it again."""
     spec = {"replicas": 1, "rack": {"topologyKey": "kubernetes.io/hostname"}}
     wrong = Shop(operator, shop.folder, Demo(operator, NAMESPACE, "classless"))
     wrong.apply("Cluster", "classless", {**spec, "storage": {"size": "1Gi", "className": "fsat"}})
@@ -234,7 +234,7 @@ def test_a_paused_cluster_stays_as_it_is(shop: Shop) -> None:
 
 
 def test_a_namespace_can_be_deleted_with_all_that_is_in_it(operator: Kube, shop: Shop) -> None:
-    """The last test of this module: it deletes what the others use."""
+    """This test runs last, because it deletes the namespace that the others use."""
     began = time.monotonic()
     remove_namespace(operator, NAMESPACE, by_force=False)
     print(f"\nthe namespace was gone after {time.monotonic() - began:.0f} s")

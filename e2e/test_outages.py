@@ -27,7 +27,7 @@ def test_the_operator_is_restarted(demo: Demo, kube: Kube, measured: Measured) -
         kube.kubectl("delete", "pods", "--namespace", SYSTEM, "--all", "--wait=true")
         kube.kubectl("rollout", "status", "--namespace", SYSTEM, f"deployment/{DEPLOYMENT}", "--timeout=120s")
         demo.wait_until_ready()
-        # Longer than a Lease lasts: a new operator that took living brokers for dead would have said so by now.
+        # Wait longer than a Lease duration, so that a new operator has had time to wrongly declare brokers dead.
         _run_on(load, 15.0)
         gap_s = load.longest_gap(began, time.monotonic())
         assert demo.leaderships(load.topic) == before
@@ -80,9 +80,9 @@ def test_clients_survive_a_two_minute_api_server_outage(demo: Demo, hooks: Hooks
 
 
 def _renew_restarted(demo: Demo) -> None:
-    """Replace pods whose container has ended before.
+    """Replace the pods whose container has already restarted.
 
-    A kubelet waits ten seconds and more before it starts a container that ends a second time within ten minutes.
+    A kubelet waits at least ten seconds before it restarts a container that exits for the second time within ten minutes.
     """
     for broker in demo.brokers():
         if broker.restarts:
@@ -94,7 +94,7 @@ def _renew_restarted(demo: Demo) -> None:
 
 
 def _run_on(load: Underway, seconds: float) -> None:
-    """Let the load run; what it cannot write for half a minute fails the test early."""
+    """Let the load run. Fail early if it cannot write for 30 seconds."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         time.sleep(1.0)

@@ -42,7 +42,7 @@ def prefix() -> str:
 
 @pytest.fixture
 def lost(operator: Kube, demo: Demo, bucket: Bucket, prefix: str, tmp_path: Path) -> Iterator[Demo]:
-    """The Cluster that is going to be lost; whatever is left of both in the end is deleted."""
+    """The Cluster that the test loses. The remains of both Clusters are deleted at the end."""
     _apply(
         operator,
         demo.namespace,
@@ -82,7 +82,7 @@ class Tier:
         }
 
     def __call__(self, command: str, *arguments: str) -> dict[str, Any]:
-        """Run it, and return what it printed as JSON."""
+        """Run the command and return its parsed JSON output."""
         program = str(Path(sys.executable).with_name("strandline"))
         done = subprocess.run(
             [program, "tier", command, *self._options, *arguments, "--json"],
@@ -162,7 +162,7 @@ def _committed(where: Demo, group: str) -> dict[int, int]:
 
 
 def _in_bucket(tier: Tier) -> bool:
-    """Say whether enough segments, the topic's definition and some offsets are in the bucket."""
+    """Return whether the bucket has enough segments, the topic manifest and some offsets."""
     topics = {topic["topic"]: topic for one in tier("ls")["clusters"] for topic in one["topics"]}
     offsets = topics.get("__consumer_offsets", {"partitions": ()})["partitions"]
     snapshots = {one["partition"] for one in offsets if one["offsetsSnapshot"]}

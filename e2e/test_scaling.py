@@ -38,7 +38,7 @@ def test_a_cluster_grows_and_shrinks_under_load(demo: Demo, kube: Kube, measured
 
 
 class Seen:
-    """What a user sees of a change: whenever the Cluster says something else, a line."""
+    """The progress that a user sees, with one line for each change of the Cluster's status."""
 
     def __init__(self, demo: Demo, kube: Kube) -> None:
         self._demo = demo
@@ -46,7 +46,7 @@ class Seen:
         self.lines: list[str] = []
 
     def scale(self, replicas: int, done: Callable[[], bool]) -> float:
-        """Ask for so many brokers; return the seconds until `done`, and the Cluster is well."""
+        """Request a number of brokers, and return the seconds until `done` is true and the Cluster is healthy."""
         arguments = ("scale", "cluster", self._demo.name, f"--replicas={replicas}")
         self.lines.append(f"$ kubectl {' '.join(arguments)}")
         self._kube.kubectl(*arguments, "--namespace", self._demo.namespace)
@@ -71,7 +71,7 @@ class Seen:
         return time.monotonic() - began
 
     def replicas(self) -> Iterator[tuple[int, ...]]:
-        """Yield the brokers of each partition that does not move."""
+        """Yield the replicas of each partition that is not being reassigned."""
         selector = f"strandline.io/cluster={self._demo.name}"
         for slice_ in self._kube.customs(self._demo.namespace, "partitionsets", selector):
             for state in slice_["spec"]["partitions"]:
@@ -87,11 +87,11 @@ class Seen:
                 yield replicas
 
     def spread_over(self) -> set[int]:
-        """Return the brokers over which partitions were spread last."""
+        """Return the brokers over which partitions were last spread."""
         return set(self._state().get("spreadOver") or ())
 
     def leaving(self) -> set[str]:
-        """Return the brokers that leave."""
+        """Return the brokers that are leaving."""
         return set(self._state().get("leaving") or ())
 
     def _state(self) -> dict[str, object]:

@@ -37,7 +37,7 @@ PROGRAMS = ROOT / "e2e" / "client"
 TOKEN_S = 600
 WORKING_S = 300.0
 REFUSED_S = 5.0
-# Java's classes that Kafka's client needs, and what it is made of.
+# The Java modules that Kafka's client needs.
 JAVA_MODULES = (
     "java.base,java.logging,java.management,java.naming,java.security.jgss,java.security.sasl,jdk.crypto.ec,"
     "jdk.unsupported"
@@ -58,12 +58,12 @@ JAVA = (
 
 
 class NotHereError(Exception):
-    """This machine cannot build a client; the text says what is missing."""
+    """This machine cannot build a client. The message names the missing prerequisite."""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """What a client printed, and when it came; `data` is empty if it is not one of its own lines."""
+    """One line of a client's output and its arrival time. `data` is empty unless the line is a report."""
 
     at: float
     text: str
@@ -72,7 +72,7 @@ class Line:
 
 @dataclass(slots=True)
 class Client:
-    """A pod of a ServiceAccount, named like it, and the program that runs there."""
+    """A pod that is named after its ServiceAccount, and the client program that runs in it."""
 
     kube: Kube
     name: str
@@ -81,20 +81,20 @@ class Client:
     _process: subprocess.Popen[str] | None = None
 
     def run(self, *command: str, **options: Any) -> str:
-        """Run something else in the pod; return what it printed."""
+        """Run another command in the pod and return its output."""
         stdin = ("--stdin",) if "stdin" in options else ()
         return self.kube.kubectl(
             "exec", "--namespace", NAMESPACE, *stdin, self.name, "--", *command, **options
         )
 
     def start(self) -> None:
-        # Again when it gives up, as Kubernetes does with the program of a container.
+        # Restart the program when it fails, as Kubernetes restarts a container.
         program = ("sh", "-c", 'until "$@" 2>&1; do sleep 1; done', "sh", *self.command, BOOTSTRAP, self.name)
         self._process = self.kube.start_kubectl("exec", "--namespace", NAMESPACE, self.name, "--", *program)
         threading.Thread(target=self._listen, args=(self._process.stdout,), daemon=True).start()
 
     def end(self) -> None:
-        """Let go of the program, which ends with its pod."""
+        """Detach from the program, which stops with its pod."""
         if self._process is not None:
             self._process.terminate()
             self._process.wait(30)
@@ -115,18 +115,18 @@ class Client:
         )
 
     def figure(self, name: str) -> int:
-        """Return what the client counted last."""
+        """Return the client's latest value of a counter."""
         return next((one.data[name] for one in reversed(self.lines) if name in one.data), 0)
 
     def works(self, since: float) -> bool:
-        """Say whether the client has written and read something that is new since then."""
+        """Return whether the client has written and read new records since the given point."""
         before = [one.data for one in self.lines if one.at < since and "read" in one.data]
         after = [one.data for one in self.lines if one.at >= since and "read" in one.data]
         old = before[-1] if before else {"written": 0, "read": 0}
         return bool(after) and all(after[-1][name] > old[name] for name in ("written", "read"))
 
     def wait(self, look: Callable[[], Any], timeout_s: float, what: str) -> Any:
-        """As `wait_for`; shows what the client said last."""
+        """Like `wait_for`, but a failure shows the client's last output."""
         try:
             return wait_for(look, timeout_s, f"{self.name} {what}", 0.05)
         except AssertionError as error:
@@ -143,7 +143,7 @@ class Client:
         return max((later - earlier for earlier, later in pairwise(ends)), default=0.0)
 
     def token_times(self) -> tuple[int, int]:
-        """Return from when until when the token holds that the pod has now."""
+        """Return the start and the end of the validity of the pod's current token."""
         payload = self.run("cat", "/var/run/kafka/token").split(".")[1]
         claims = json.loads(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4)))
         return claims["iat"], claims["exp"]
@@ -155,7 +155,7 @@ def _python(folder: Path) -> tuple[str, ...]:
 
 
 def _java(folder: Path) -> tuple[str, ...]:
-    """Compile the program, and put the part of Java beside it that it needs."""
+    """Compile the program, and bundle the Java runtime that it needs."""
     try:
         jars = [jar for jar in ensure_jars().glob("*.jar") if jar.name.startswith(JARS)]
     except KafkaUnavailableError as missing:
@@ -188,7 +188,7 @@ BUILDERS: dict[str, Callable[[Path], tuple[str, ...]]] = {
 
 
 def _objects(folder: Path) -> list[dict[str, Any]]:
-    """Return the Cluster, and what is there before the clients' Users."""
+    """Return the Cluster and the other objects that exist before the clients' Users."""
     authority = Authority(folder, hosts=HOSTS)
     certificate = authority.issue("server", HOSTS[0])
     tls = {"tls.crt": Path(certificate.cert_path), "tls.key": Path(certificate.key_path)}
@@ -228,7 +228,7 @@ def _pod(kube: Kube, name: str) -> dict[str, Any]:
         "image": kube.environment.client_image,
         "imagePullPolicy": kube.environment.pull_policy,
         "command": ["sleep", "infinity"],
-        # Without it a busy machine lets them starve.
+        # without a CPU request, the clients starve on a busy machine
         "resources": {"requests": {"cpu": "300m"}},
         "volumeMounts": [
             {"name": "kafka", "mountPath": "/var/run/kafka"},
@@ -247,7 +247,7 @@ def _pod(kube: Kube, name: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """The Cluster and its clients; those that cannot be built here have a reason in `missing`."""
+    """The Cluster and its clients. `missing` has the reason for each client that cannot be built."""
 
     kube: Kube
     folder: Path
@@ -260,13 +260,13 @@ class Site:
         return self.clients[name]
 
     def apply(self, objects: list[dict[str, Any]]) -> None:
-        """`kubectl apply` them."""
+        """Apply objects with `kubectl apply`."""
         file = self.folder / "objects.json"
         file.write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
         self.kube.kubectl("apply", "--namespace", NAMESPACE, "--filename", str(file))
 
     def allow(self, name: str, *operations: str) -> None:
-        """Apply the User of a client, with these rights on its topic."""
+        """Apply the User of a client, with these permissions on its topic."""
         acls = [
             {"resource": {"type": "topic", "name": name}, "operations": operations},
             {"resource": {"type": "group", "name": name}, "operations": ["Read"]},
@@ -336,7 +336,7 @@ def test_a_client_works_as_soon_as_its_user_exists(site: Site, name: str) -> Non
 
 
 def test_clients_keep_working_when_tokens_are_renewed(site: Site) -> None:
-    """The first tokens end, and with them every session that began with one."""
+    """The first tokens expire, and so does every session that was authenticated with one of them."""
     first = {name: client.token_times() for name, client in site.clients.items()}
     over = max(ends for _, ends in first.values())
     time.sleep(max(0.0, over + 45 - time.time()))  # brokers allow clocks to differ by 30 s

@@ -68,7 +68,7 @@ def test_records_move_to_the_bucket_and_come_back(bucketed: Demo, kube: Kube, me
 
 
 def _tiered(kube: Kube, cluster: Demo) -> list[dict[str, Any]]:
-    """Return the leaders' rows of /v1/partitions once little is on volumes only; until then nothing."""
+    """Return the leaders' rows of /v1/partitions once almost all data is uploaded, and nothing before that."""
     found = []
     for pod in cluster.brokers():
         path = (

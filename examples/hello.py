@@ -9,7 +9,7 @@ TOPIC = "hello"
 
 
 def main() -> None:
-    client = {"bootstrap.servers": BOOTSTRAP, "log_level": 2}  # only what is critical
+    client = {"bootstrap.servers": BOOTSTRAP, "log_level": 2}  # log only critical errors
     producer = Producer({**client, "enable.idempotence": True})
     for word in ("high", "water", "mark"):
         producer.produce(

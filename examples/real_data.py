@@ -43,7 +43,7 @@ from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-def
 
 HEADER_FIELDS = ("Version", "Section", "Architecture", "Priority", "Maintainer", "SHA256")
 EPOCH_MS = 1_600_000_000_000
-SPREAD_MS = 100_000_000_000  # timestamps lie within about three years, in no order
+SPREAD_MS = 100_000_000_000  # timestamps span about three years, in no particular order
 IDLE_TIMEOUT_S = 30.0
 LISTS = Path("/var/lib/apt/lists")
 INSTALLED = Path("/var/lib/dpkg/status")
@@ -61,7 +61,7 @@ class Record(NamedTuple):
 
 
 class DifferenceError(Exception):
-    """What came out is not what went in."""
+    """The records that were read differ from those that were sent."""
 
 
 # --- the data ------------------------------------------------------------
@@ -75,7 +75,7 @@ class Source(NamedTuple):
     files: tuple[Path, ...] = ()
 
     def stanzas(self) -> Iterator[bytes]:
-        """Yield one stanza after the other, without the blank line between them."""
+        """Yield each stanza, without the separating blank lines."""
         if self.command:
             yield from _from_command(self.command)
         for path in self.files:
@@ -84,7 +84,7 @@ class Source(NamedTuple):
 
 
 def find_source(path: Path | None) -> Source | None:
-    """Return the index to use: the given file, else what apt knows, else what is installed, else None."""
+    """Return the first available index: the given file, apt's package list, or the installed packages. Otherwise None."""
     if path is not None:
         return Source(str(path), files=(path,))
     if shutil.which("apt-cache") and any(LISTS.glob("*Packages*")):
@@ -157,7 +157,7 @@ def partition_of(key: bytes, partitions: int) -> int:
 
 
 class Client(ABC):
-    """What this program needs of a Kafka client."""
+    """The operations that this program needs from a Kafka client."""
 
     name: str
 
@@ -170,7 +170,7 @@ class Client(ABC):
 
     @abstractmethod
     def consume(self, topic: str, partition: int) -> Iterator[tuple[int, Record]]:
-        """Yield (offset, record) from the start of a partition to the end that it has now."""
+        """Yield (offset, record) from the start of a partition to its current end."""
 
 
 class Confluent(Client):
@@ -216,7 +216,7 @@ class Confluent(Client):
         consumer = confluent_kafka.Consumer(
             {
                 "bootstrap.servers": self.bootstrap,
-                "group.id": "real-data",  # its name is wanted, the group is never joined
+                "group.id": "real-data",  # required, although the consumer never joins the group
                 "enable.auto.commit": False,
                 "auto.offset.reset": "error",
                 "queued.max.messages.kbytes": 16_384,
@@ -229,7 +229,7 @@ class Confluent(Client):
             at = 0
             deadline = time.monotonic() + IDLE_TIMEOUT_S
             while at < end:
-                # consume() waits until it has as many as asked for.
+                # consume() blocks until it has the requested number of records.
                 messages = consumer.consume(min(500, end - at), timeout=1.0)
                 if messages:
                     deadline = time.monotonic() + IDLE_TIMEOUT_S
@@ -311,11 +311,11 @@ class KafkaPython(Client):
 CLIENTS: tuple[type[Client], ...] = (Confluent, KafkaPython)
 
 
-# --- there and back ------------------------------------------------------------
+# --- the round trip ------------------------------------------------------------
 
 
 class Run:
-    """One source, one topic per producing client, compared as read by every client."""
+    """One run, which writes the source to one topic per client and compares what every client reads."""
 
     def __init__(
         self, bootstrap: str, source: Source, partitions: int, replicas: int, limit: int | None
@@ -328,12 +328,12 @@ class Run:
         self._admin = AdminClient({"bootstrap.servers": bootstrap})
 
     def records(self) -> Iterator[Record]:
-        """Yield the records of the source, always the same."""
+        """Yield the records of the source, in the same order on every call."""
         return map(record_of, islice(self._source.stanzas(), self._limit))
 
     def create(self, topic: str) -> None:
-        """Create a topic through the admin API and wait for the answer."""
-        # Timestamps lie in the past: without this, retention may delete the records at once.
+        """Create a topic through the admin API and wait for the response."""
+        # The timestamps are in the past, so the default retention could delete the records immediately.
         wanted = NewTopic(
             topic,
             num_partitions=self._partitions,
@@ -344,12 +344,12 @@ class Run:
             future.result(60)
 
     def delete(self, topic: str) -> None:
-        """Delete a topic through the admin API and wait for the answer."""
+        """Delete a topic through the admin API and wait for the response."""
         for future in self._admin.delete_topics([topic], operation_timeout=30).values():
             future.result(60)
 
     def send(self, client: Client, topic: str) -> tuple[int, int, str]:
-        """Produce everything; return records, bytes, and the SHA-256 of all of it in source order."""
+        """Produce all records. Return their number, their size, and their SHA-256 in source order."""
         digest = hashlib.sha256()
         count = size = 0
 
@@ -364,11 +364,9 @@ class Run:
         return count, size, digest.hexdigest()
 
     def compare(self, client: Client, topic: str) -> tuple[int, int, str]:
-        """Read every partition beside a second pass over the source; return what `send` returned.
+        """Compare every partition with a second pass over the source, and return the same values as `send`.
 
-        Raises:
-            DifferenceError: a record is missing, surplus, out of order, or differs in a single byte.
-
+        Raises DifferenceError if a record is missing, unexpected, out of order or changed.
         """
         digest = hashlib.sha256()
         count = size = 0
@@ -396,7 +394,7 @@ class Run:
 
 
 def _feed(digest: Any, record: Record) -> int:
-    """Add every byte of a record, with lengths so that no two records look alike, and return its size."""
+    """Hash a record with the lengths of its fields, so that different records differ, and return its size."""
     parts = [record.key, record.value, str(record.timestamp_ms).encode()]
     for name, content in record.headers:
         parts += [name.encode(), content]

@@ -15,7 +15,7 @@ import time
 from confluent_kafka import KafkaError, Message, Producer
 
 DEADLINE_S = 600.0
-# Much shorter than a client's defaults: what is measured is the cluster, not how long its clients pause.
+# Much shorter than a client's defaults, so that the result measures the cluster and not the client's backoff.
 _LOOK_INTERVAL_S = 0.05
 
 
@@ -44,7 +44,7 @@ def main(bootstrap: str, topic: str) -> int:
             "reconnect.backoff.ms": 20,
             "reconnect.backoff.max.ms": 100,
             "retry.backoff.ms": 20,
-            # Until a node knows a new Service, what is sent to its address is lost.
+            # Packets to a new Service are lost until the node has learned of it.
             "socket.connection.setup.timeout.ms": 1000,
             "topic.metadata.refresh.fast.interval.ms": 50,
             # The topic is announced a moment after the brokers.

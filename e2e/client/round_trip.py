@@ -32,7 +32,7 @@ LAST_READS_S = 30.0
 
 
 class Report:
-    """What was written and read so far, printed once a second."""
+    """The counts of written and read records, which are printed once a second."""
 
     def __init__(self) -> None:
         self.written: set[int] = set()
@@ -45,13 +45,13 @@ class Report:
 
     @property
     def stopped(self) -> bool:
-        """Whether nothing more is to be written."""
+        """Whether the client must stop writing."""
         if self._stopped is None and STOP.exists():
             self._stopped = time.monotonic()
         return self._stopped is not None
 
     def goes_on(self) -> bool:
-        """Print what there is to say; return whether there is more to do."""
+        """Print the report if it is due, and return whether work remains."""
         now = time.monotonic()
         unread = len(self.written - self.read)
         ends = self.stopped and (not unread or now > (self._stopped or now) + LAST_READS_S)
@@ -63,7 +63,7 @@ class Report:
 
 
 def with_confluent_kafka(bootstrap: str, topic: str) -> None:
-    """Settings alone: librdkafka takes the token to the listener's token endpoint."""
+    """Run with settings only. librdkafka presents the token to the listener's token endpoint."""
     settings: dict[str, Any] = {
         "bootstrap.servers": bootstrap,
         "security.protocol": "SASL_SSL",
@@ -92,7 +92,8 @@ def with_confluent_kafka(bootstrap: str, topic: str) -> None:
         if not report.stopped:
             try:
                 producer.produce(topic, str(number), on_delivery=delivered)
-            except confluent_kafka.KafkaException as error:  # refused before, so that it does not even ask
+            # after an earlier denial, the client fails without sending a request
+            except confluent_kafka.KafkaException as error:
                 report.error(error)
             number += 1
         producer.poll(0)

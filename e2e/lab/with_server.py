@@ -44,7 +44,7 @@ _END_S = 20.0
 
 
 class NoServerError(Exception):
-    """No server can be started here; the text says what to do."""
+    """No server can be started on this machine. The message says what to do."""
 
 
 def main() -> int:
@@ -60,9 +60,9 @@ def main() -> int:
 
 
 def run(command: list[str], variables: Mapping[str, str]) -> int:
-    """Run it to its end, whoever interrupts; return its exit status as a shell does."""
+    """Run the command to completion, even if interrupted, and return its exit status as a shell does."""
     with subprocess.Popen(command, env={**os.environ, **variables}) as process:
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the command, which ends in its own way
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the command, which handles it
         signal.signal(signal.SIGTERM, lambda *_: process.terminate())
         status = process.wait()
     return 128 - status if status < 0 else status
@@ -70,7 +70,7 @@ def run(command: list[str], variables: Mapping[str, str]) -> int:
 
 @contextlib.contextmanager
 def kubernetes() -> Iterator[dict[str, str]]:
-    """Give an API server, as the variable KUBECONFIG. Raises NoServerError."""
+    """Provide an API server through the variable KUBECONFIG. Raises NoServerError."""
     given = os.environ.get("STRANDLINE_TEST_KUBECONFIG") or os.environ.get("KUBECONFIG")
     laboratory = os.environ.get("K8S_LAB")
     if given:
@@ -85,7 +85,7 @@ def kubernetes() -> Iterator[dict[str, str]]:
             contextlib.ExitStack() as stack,
         ):
             folder = Path(name)
-            # Both meet at sockets in the folder. With one member and nothing to keep, etcd needs no fsync.
+            # etcd listens on Unix sockets in the directory. It has one member and disposable data, so it needs no fsync.
             client, peer = "unix://client:0", "unix://peer:0"
             stack.enter_context(
                 _process(
@@ -101,7 +101,7 @@ def kubernetes() -> Iterator[dict[str, str]]:
 
 @contextlib.contextmanager
 def _api_server(folder: Path, program: str, openssl: str, etcd: str) -> Iterator[None]:
-    """Run it with a certificate that it makes itself, and write `kubeconfig` for its administrator."""
+    """Run the API server with a self-signed certificate, and write `kubeconfig` for its administrator."""
     accounts, token, port = folder / "accounts.key", secrets.token_urlsafe(32), reserve_ports()
     subprocess.run(
         [openssl, "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", str(accounts)], check=True
@@ -136,7 +136,7 @@ users: [{{name: test, user: {{token: "{token}"}}}}]
 
 @contextlib.contextmanager
 def _in_the_laboratory(program: str) -> Iterator[dict[str, str]]:
-    """Let the laboratory start its control plane; what ran before goes on afterwards."""
+    """Start the lab's control plane. A control plane that was already running is left running afterwards."""
     runs = re.search(r"kube-apiserver +\d", subprocess.check_output([program, "status"], text=True))
     try:
         exports = subprocess.check_output([program, "up", "--nodes", "0"], text=True)
@@ -149,7 +149,7 @@ def _in_the_laboratory(program: str) -> Iterator[dict[str, str]]:
 
 @contextlib.contextmanager
 def s3() -> Iterator[dict[str, str]]:
-    """Give an S3 server and the name of a bucket, which the command makes. Raises NoServerError."""
+    """Provide an S3 server and the name of a bucket for the command to create. Raises NoServerError."""
     bucket = {"S3_BUCKET": os.environ.get("S3_BUCKET", "strandline-test")}
     if os.environ.get("AWS_ENDPOINT_URL_S3"):
         yield bucket
@@ -186,7 +186,7 @@ def programs(*wanted: str) -> list[str]:
 
 
 def _installed(packages: list[str]) -> Path:
-    """Return the folder with the programs of these packages, which is filled at the first call."""
+    """Return the directory with the programs of these packages. The first call installs them."""
     micromamba, names = shutil.which("micromamba"), " ".join(packages)
     if micromamba is None:
         raise NoServerError(
@@ -214,7 +214,7 @@ def _process(
     variables: Mapping[str, str] | None = None,
     is_ready: Callable[[], bool] = lambda: True,
 ) -> Iterator[None]:
-    """Run a server in `folder` from the moment in which it is ready. Raises RuntimeError with the end of its log."""
+    """Run a server in `folder` and yield once it is ready. Raises RuntimeError with the last lines of its log."""
     log = folder / f"{Path(program).name}.log"
     with log.open("wb") as output, subprocess.Popen(
         [program, *arguments], cwd=folder, env={**os.environ, **(variables or {})},
@@ -237,7 +237,7 @@ def _process(
 
 def _answers(request: urllib.request.Request, tls: ssl.SSLContext | None = None) -> bool:
     try:
-        # Not through a proxy that the environment may name.
+        # Bypass any proxy that the environment configures.
         handlers = [
             urllib.request.ProxyHandler({}),
             *([urllib.request.HTTPSHandler(context=tls)] if tls else []),

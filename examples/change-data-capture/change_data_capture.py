@@ -25,7 +25,7 @@ STATEMENTS = (
     "UPDATE orders SET status = 'shipped', item = 'brass tide clock' WHERE id = 3",
     "DELETE FROM orders WHERE status = 'new'",
 )
-TOPIC = "shop.public.orders"  # as Debezium names it: prefix, schema, table
+TOPIC = "shop.public.orders"  # Debezium's naming scheme: prefix, schema, table
 CONNECTOR = {
     "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
     "plugin.name": "pgoutput",
@@ -40,29 +40,29 @@ CONNECTOR = {
 
 
 def sql(statement: str) -> int:
-    """Run a statement, as any program may that knows nothing of Kafka; return the number of rows that it changed."""
+    """Run a statement as any database client would, and return the number of changed rows."""
     said = subprocess.check_output(["psql", "--no-psqlrc", "--command", statement], text=True)
-    return int(said.split()[-1])  # of `UPDATE 2`
+    return int(said.split()[-1])  # the output looks like `UPDATE 2`
 
 
 def connect(method: str, path: str, body: object = None) -> None:
-    """Ask Kafka Connect for something."""
+    """Send a request to Kafka Connect's REST API."""
     url = f"http://127.0.0.1:{os.environ['CONNECT_PORT']}/connectors/{path}"
     request = Request(url, json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)
     urlopen(request, timeout=60).close()
 
 
 def changes(consumer: Consumer, since_ms: float) -> Iterator[dict[str, Any]]:
-    """Yield what Debezium says of each changed row."""
+    """Yield Debezium's change event for each changed row."""
     while True:
         message = consumer.poll(60)
         if message is None:
             sys.exit("nothing arrived for a minute")
         if message.error():
             if message.error().code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
-                continue  # Debezium makes the topic with the first row, unless topics.yaml did
+                continue  # Debezium creates the topic with the first row, unless topics.yaml was applied
             raise KafkaException(message.error())
-        # After a deletion comes a record without a value, for compaction. Older records are of a run that was interrupted.
+        # Skip the tombstone that follows each deletion, and older records from an interrupted run.
         if message.value() is not None and message.timestamp()[1] >= since_ms:
             yield json.loads(message.value())
 
@@ -80,7 +80,7 @@ def main() -> None:
     group = {"group.id": "order-changes", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     consumer = Consumer({"bootstrap.servers": os.environ["STRANDLINE_SERVER"], **group})
     started_ms = time.time() * 1000
-    name = f"orders-{started_ms:.0f}"  # a new one: Connect remembers how far it was in the database of the last run
+    name = f"orders-{started_ms:.0f}"  # a new name, because Connect keeps the position from the previous run's database
     with closing(consumer):
         consumer.subscribe([TOPIC])
         arriving = changes(consumer, started_ms)
@@ -92,7 +92,7 @@ def main() -> None:
                 atexit.register(connect, "DELETE", name)
             for change in islice(arriving, rows):
                 print("    " + describe(change["before"], change["after"]))
-            consumer.commit()  # when they are printed
+            consumer.commit()  # commit only after the changes are printed
 
 
 if __name__ == "__main__":

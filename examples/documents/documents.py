@@ -23,7 +23,7 @@ MODEL = "Xenova/all-MiniLM-L6-v2"
 
 @cache
 def load_model() -> tuple[Any, Any]:
-    """Return tokenizer and model; the first time they are downloaded."""
+    """Return the tokenizer and the model. The first call downloads them."""
     from huggingface_hub import hf_hub_download
     from onnxruntime import InferenceSession
     from tokenizers import Tokenizer
@@ -35,7 +35,7 @@ def load_model() -> tuple[Any, Any]:
 
 
 def embed(text: str) -> list[float]:
-    """Return what a text means, as a vector: the more two texts have in common, the larger is the product."""
+    """Return the embedding of a text. The more similar two texts are, the larger is their dot product."""
     tokenizer, model = load_model()
     tokens = tokenizer.encode(text)
     words = {
@@ -48,7 +48,7 @@ def embed(text: str) -> list[float]:
 
 
 def news(server: str, topic: str, producer: Producer) -> Iterator[Message]:
-    """Yield what a step has not seen yet. Each is a consumer group, and commits when what it made is written."""
+    """Yield a stage's unread records. Each stage is a consumer group that commits after its output is written."""
     group = {"group.id": f"{topic}-step", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     with closing(Consumer({"bootstrap.servers": server, "enable.partition.eof": True, **group})) as consumer:
         consumer.subscribe([topic])
@@ -73,7 +73,10 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, default=DECISIONS, help="of *.md files; default: %(default)s")
     parser.add_argument("questions", nargs="*", default=QUESTIONS)
     options = parser.parse_args()
-    sure = {"enable.idempotence": True, "message.timeout.ms": 0}  # try until the record is written, once
+    sure = {
+        "enable.idempotence": True,
+        "message.timeout.ms": 0,
+    }  # retry until the record is written, without duplicates
     producer = Producer({"bootstrap.servers": options.server, "log_level": 2, **sure})
     files = list(options.folder.glob("*.md")) or sys.exit(f"{options.folder} has no *.md files")
     for file in files:

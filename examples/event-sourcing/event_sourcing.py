@@ -15,11 +15,11 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 
 TOPIC = "stock-events"
 SALES = 40_000
-ITEMS = {"boots": 30, "raincoat": 25, "tide table": 24, "lantern": 20, "sextant": 1}  # of a hundred sales
+ITEMS = {"boots": 30, "raincoat": 25, "tide table": 24, "lantern": 20, "sextant": 1}  # percentage of sales
 
 
 def apply(event: dict[str, Any], stock: dict[str, int]) -> None:
-    """Change the stock as an event says. Nothing else changes it."""
+    """Apply an event to the stock. Only events change the stock."""
     if event["event"] == "counted":
         stock[event["item"]] = event["count"]
     else:
@@ -27,7 +27,7 @@ def apply(event: dict[str, Any], stock: dict[str, int]) -> None:
 
 
 def trade(rng: random.Random, stock: dict[str, int]) -> Iterator[dict[str, Any]]:
-    """Yield what happens in the shop: it counts what it has, sells, and orders when too little is left."""
+    """Yield the shop's events: a stock count, sales, and orders when an item runs low."""
     for item in ITEMS:
         yield {"event": "counted", "item": item, "count": 100}
     for item in rng.choices(list(ITEMS), list(ITEMS.values()), k=SALES):
@@ -54,7 +54,7 @@ def rebuild(client: dict[str, Any]) -> dict[str, int]:
 
 
 def only_in_bucket(producer: Producer) -> int:
-    """Return how many events are no longer on the disks of the brokers, as the leader of the partition says."""
+    """Return the number of events that are only in the bucket, according to the partition's leader."""
     brokers = producer.list_topics(TOPIC, timeout=10).brokers.values()
     answers = [urlopen(f"http://{one.host}:{one.port + 1000}/v1/partitions", timeout=10) for one in brokers]
     found = [one for answer in answers for one in json.load(answer)["partitions"] if one["topic"] == TOPIC]
@@ -66,7 +66,7 @@ def main() -> None:
     parser.add_argument("--server", default=os.environ.get("STRANDLINE_SERVER", "localhost:9092"))
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    client = {"bootstrap.servers": options.server, "log_level": 2}  # only what is critical
+    client = {"bootstrap.servers": options.server, "log_level": 2}  # log only critical errors
     producer = Producer({**client, "enable.idempotence": True})
     try:
         before = only_in_bucket(producer)

@@ -16,17 +16,17 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 TRANSFERS, BOOKINGS = "transfers", "bookings"
 COUNT = 100
 ACCOUNTS = ("ann", "ben", "cleo", "dan")
-START = 1_000  # what each account holds
-CRASHES = 0.04  # of all transfers
+START = 1_000  # the initial balance of each account
+CRASHES = 0.04  # the fraction of transfers that crash the clerk
 
 
 def book(client: dict[str, Any], rng: random.Random) -> None:
-    """Take the money of each transfer from one account and give it to the other: both, or neither."""
+    """Debit one account and credit the other for each transfer, atomically."""
     producer = Producer({**client, "transactional.id": "clerk"})
-    producer.init_transactions()  # ends what a crashed clerk left open
+    producer.init_transactions()  # aborts any transaction that a crashed clerk left open
     group = {"group.id": "clerk", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     with closing(Consumer({**client, **group, "enable.partition.eof": True})) as consumer:
-        consumer.assign([TopicPartition(TRANSFERS, 0)])  # goes on after the last transfer that was booked
+        consumer.assign([TopicPartition(TRANSFERS, 0)])  # resumes after the last booked transfer
         while message := consumer.poll(30):
             if message.error():
                 if message.error().code() == KafkaError._PARTITION_EOF:
@@ -39,7 +39,7 @@ def book(client: dict[str, Any], rng: random.Random) -> None:
                 producer.flush()
                 os.kill(os.getpid(), signal.SIGKILL)
             producer.produce(BOOKINGS, key=transfer["to"], value=str(transfer["amount"]))
-            # Where to go on is part of the transaction, too.
+            # The consumer's position is committed in the same transaction.
             done = consumer.position(consumer.assignment())
             producer.send_offsets_to_transaction(done, consumer.consumer_group_metadata())
             producer.commit_transaction()
@@ -47,7 +47,7 @@ def book(client: dict[str, Any], rng: random.Random) -> None:
 
 
 def ends(client: dict[str, Any]) -> list[TopicPartition]:
-    """Return where the bookings end."""
+    """Return the end offsets of the bookings."""
     with closing(Consumer({**client, "group.id": "auditor"})) as consumer:
         partitions = consumer.list_topics(BOOKINGS, timeout=10).topics[BOOKINGS].partitions
         places = [TopicPartition(BOOKINGS, number) for number in partitions]
@@ -58,7 +58,7 @@ def ends(client: dict[str, Any]) -> list[TopicPartition]:
 
 
 def balances(client: dict[str, Any], since: list[TopicPartition], isolation: str) -> Counter[str]:
-    """Return what all accounts hold after the bookings that a reader with this isolation sees."""
+    """Return the account balances that a consumer with this isolation level computes from the bookings."""
     found = Counter(dict.fromkeys(ACCOUNTS, START))
     reader = {"group.id": "auditor", "isolation.level": isolation, "enable.partition.eof": True}
     left = len(since)
@@ -83,7 +83,7 @@ def main() -> None:
         "--clerk", action="store_true", help="book transfers until there are none left, or crash"
     )
     options = parser.parse_args()
-    client = {"bootstrap.servers": options.server, "log_level": 2}  # only what is critical
+    client = {"bootstrap.servers": options.server, "log_level": 2}  # log only critical errors
     if options.clerk:
         return book(client, random.Random(options.seed))
     try:

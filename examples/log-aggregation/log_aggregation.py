@@ -21,22 +21,24 @@ SYSLOG = re.compile(r"(\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:?\d\d)) (\S+) (.*)")
 
 
 def collect(producer: Producer, files: Sequence[str]) -> int:
-    """Write the lines of log files to the topic; return how many."""
+    """Write the lines of log files to the topic, and return their number."""
     with fileinput.input(files, encoding="utf-8-sig", errors="replace") as lines:
         for line in lines:
             found = SYSLOG.match(line)
-            time_ms = int(datetime.fromisoformat(found[1]).timestamp() * 1000) if found else 0  # 0 is now
+            time_ms = (
+                int(datetime.fromisoformat(found[1]).timestamp() * 1000) if found else 0
+            )  # 0 means the current time
             host, text = found.group(2, 3) if found else (lines.filename(), line.rstrip())
-            # The host is the key: all its lines are in one partition, in order.
+            # The host is the key, so its lines stay in order in one partition.
             producer.produce(TOPIC, key=host, value=text, timestamp=time_ms)
             if lines.lineno() % 10_000 == 0:
-                producer.flush()  # before the queue is full
+                producer.flush()  # keeps the producer's queue from filling up
         producer.flush()
         return lines.lineno()
 
 
 def read(consumer: Consumer, since_ms: int) -> Iterator[tuple[int, str, str]]:
-    """Yield time, host and text of the lines since a time. The brokers know where in each partition that is."""
+    """Yield (time, host, text) for the lines since a time. The brokers look up that time's offset in each partition."""
     unread = set(consumer.list_topics(TOPIC).topics[TOPIC].partitions)
     consumer.assign(
         consumer.offsets_for_times([TopicPartition(TOPIC, number, since_ms) for number in unread])
@@ -59,7 +61,7 @@ def main() -> None:
     )
     parser.add_argument("--server", default=os.environ.get("STRANDLINE_SERVER", "localhost:9092"))
     options = parser.parse_args()
-    client = {"bootstrap.servers": options.server, "log_level": 2}  # only what is critical
+    client = {"bootstrap.servers": options.server, "log_level": 2}  # log only critical errors
     producer = Producer({**client, "enable.idempotence": True})
     try:
         producer.list_topics(TOPIC, timeout=10)
@@ -70,7 +72,7 @@ def main() -> None:
         sys.exit(str(error))
     reader = {"group.id": "log-search", "enable.auto.commit": False, "enable.partition.eof": True}
     with closing(Consumer({**client, **reader})) as consumer:
-        # A set, because lines that were collected twice are there twice.
+        # A set removes lines that were collected twice.
         found = {line for line in read(consumer, 0) if re.search(options.search, line[2])}
         print(f"{len(found)} lines with {options.search!r} found")
         if not found:

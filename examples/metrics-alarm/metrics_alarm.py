@@ -19,24 +19,24 @@ LEAK = range(14 * 60 + 20, 15 * 60)  # minutes of the day
 
 
 def measurements(rng: random.Random) -> Iterator[tuple[str, int, float]]:
-    """Yield server, minute and milliseconds: a daily rhythm, noise, odd slow minutes, and a memory leak on web-3."""
+    """Yield (server, minute, latency in ms), with a daily cycle, noise, occasional spikes, and a memory leak on web-3."""
     for minute in range(DAY):
         for server in SERVERS:
-            usual = 120 - 40 * math.cos((minute / DAY - 1 / 6) * math.tau)  # least at four in the morning
+            usual = 120 - 40 * math.cos((minute / DAY - 1 / 6) * math.tau)  # lowest at four in the morning
             slow = 100 if rng.random() < 0.002 else 0
             leaked = 6 * (minute - LEAK.start) if server == "web-3" and minute in LEAK else 0
             yield server, minute, round(rng.gauss(usual, 4) + slow + leaked, 1)
 
 
 class Watch:
-    """Knows what is usual for a server: mean and deviation of about the last half hour."""
+    """Tracks a server's normal latency as the mean and the deviation of roughly the last 30 minutes."""
 
     def __init__(self) -> None:
-        self.mean = self.deviation = 100.0  # at first, nearly everything is usual
+        self.mean = self.deviation = 100.0  # start with a wide range, so that early samples raise no alarm
         self.strange = 0
 
     def is_alarm(self, latency: float) -> bool:
-        """Say whether this is the third minute in a row that is much slower than usual."""
+        """Return whether this is the third consecutive minute that is much slower than normal."""
         if latency > self.mean + 4 * self.deviation:
             self.strange += 1
             return self.strange == 3
@@ -47,7 +47,7 @@ class Watch:
 
 
 def up_to_now(consumer: Consumer) -> Iterator[Message]:
-    """Yield what the group has not read yet, up to the end of each partition."""
+    """Yield the group's unread records, up to the current end of each partition."""
     ended: set[int] = set()
     while not ended or len(ended) < len(consumer.assignment()):
         message = consumer.poll(1)
@@ -66,19 +66,22 @@ def main() -> None:
     parser.add_argument("--server", default=os.environ.get("STRANDLINE_SERVER", "localhost:9092"))
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    client = {"bootstrap.servers": options.server, "log_level": 2}  # only what is critical
-    sure = {"enable.idempotence": True, "message.timeout.ms": 0}  # try until the record is written, once
+    client = {"bootstrap.servers": options.server, "log_level": 2}  # log only critical errors
+    sure = {
+        "enable.idempotence": True,
+        "message.timeout.ms": 0,
+    }  # retry until the record is written, without duplicates
     producer = Producer({**client, **sure})
     print(f"a day of four servers, made from seed {options.seed}; web-3 leaks memory from 14:20 to 15:00")
     for server, minute, latency in measurements(random.Random(options.seed)):
-        # The server is the key: its measurements are in one partition, in order.
+        # The server is the key, so its measurements stay in order in one partition.
         producer.produce(LATENCIES, key=server, value=json.dumps({"minute": minute, "ms": latency}))
     if producer.flush(10):
         sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
     group = {"group.id": "latency-watch", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     consumer = Consumer({**client, **group, "enable.partition.eof": True})
     watches = {server: Watch() for server in SERVERS}
-    slowest = {server: [70.0] * 72 for server in SERVERS}  # of each 20 minutes; charts begin at 70 ms
+    slowest = {server: [70.0] * 72 for server in SERVERS}  # the maximum per 20 minutes; charts start at 70 ms
     with closing(consumer):
         consumer.subscribe([LATENCIES])
         for message in up_to_now(consumer):
@@ -90,7 +93,7 @@ def main() -> None:
                 producer.produce(ALARMS, key=server, value=text)
                 rich.print(f"[red]{text}")
         producer.flush()
-        consumer.commit()  # after the alarms are written: whoever stops this earlier gets them next time
+        consumer.commit()  # commit after writing the alarms, so that an interrupted run loses none
     for server in SERVERS:
         print(f"{server}  " + "".join("▁▂▃▄▅▆▇█"[min(7, int(ms - 70) // 30)] for ms in slowest[server]))
 

@@ -16,7 +16,7 @@ from rich.table import Table
 
 TOPIC = "page-views"
 VIEWS = 5_000
-VISITORS = 50  # at a time
+VISITORS = 50  # concurrent visitors
 EXIT = ""
 # Where visitors of a page go next, in percent.
 LINKS = {
@@ -31,7 +31,7 @@ LINKS = {
 
 
 def page_views(rng: random.Random) -> Iterator[tuple[str, str]]:
-    """Yield visitor and page; whoever leaves makes room for the next visitor."""
+    """Yield (visitor, page). A new visitor replaces each one who leaves."""
     online = [(f"visitor-{number}", "/") for number in range(VISITORS)]
     for number in range(VISITORS, VISITORS + VIEWS):
         visitor, page = online.pop(rng.randrange(VISITORS))
@@ -41,9 +41,9 @@ def page_views(rng: random.Random) -> Iterator[tuple[str, str]]:
 
 
 def serve_pages(producer: Producer, seed: int) -> None:
-    """Do what the web servers of the shop do: write down each view."""
+    """Record each page view, as the shop's web servers would."""
     for number, (visitor, page) in enumerate(page_views(random.Random(seed))):
-        # The visitor is the key: all views of a visitor are in one partition, in order.
+        # The visitor is the key, so each visitor's views stay in order in one partition.
         producer.produce(TOPIC, key=visitor, value=page)
         if number % 50 == 0:
             time.sleep(0.04)
@@ -51,7 +51,7 @@ def serve_pages(producer: Producer, seed: int) -> None:
 
 
 def chart(views: Counter[str], last_page: dict[bytes, str]) -> Table:
-    """Return the pages, most viewed first, and how many visitors went no further."""
+    """Return the pages, most viewed first, with the number of visitors who left on each."""
     table = Table("page", "views", "left here", "", box=None, padding=(0, 2, 0, 0))
     left = Counter(last_page.values())
     for page, count in views.most_common():
@@ -64,7 +64,7 @@ def main() -> None:
     parser.add_argument("--server", default=os.environ.get("STRANDLINE_SERVER", "localhost:9092"))
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    client = {"bootstrap.servers": options.server, "log_level": 2}  # only what is critical
+    client = {"bootstrap.servers": options.server, "log_level": 2}  # log only critical errors
     producer = Producer({**client, "enable.idempotence": True})
     try:
         producer.list_topics(TOPIC, timeout=10)

@@ -11,7 +11,7 @@ from tests.crash.history import History, Key
 
 
 class AckWatch:
-    """Follows a history's sends and acknowledgements; used by one thread, while others append to the history."""
+    """Tracks a history's sends and acknowledgements. One thread uses it while other threads append to the history."""
 
     def __init__(self, history: History) -> None:
         self._history = history
@@ -24,7 +24,7 @@ class AckWatch:
         """Per partition when that had been sent."""
 
     def update(self) -> None:
-        """Take what is new. Acknowledgements first, whose sends are in the history by then."""
+        """Process new entries. Acknowledgements are read first, so that their sends are already in the history."""
         acks = self._history.acks[self._acks_taken :]
         sends = self._history.sends[self._sends_taken :]
         self._acks_taken += len(acks)
@@ -37,7 +37,7 @@ class AckWatch:
             self._sent[ack.partition].append(self._sent_at.pop(ack.key, ack.at))
 
     def first_ack(self, partition: int, since: float) -> float | None:
-        """Return when the first record that was sent after `since` was acknowledged; None if none was yet."""
+        """Return when the first record sent after `since` was acknowledged, or None if none has been yet."""
         times, sent = self._acked[partition], self._sent[partition]
         for index in range(bisect_right(times, since), len(times)):
             if sent[index] > since:
@@ -45,7 +45,7 @@ class AckWatch:
         return None
 
     def recovered_at(self, partitions: Iterable[int], since: float) -> float | None:
-        """Return when the last of the partitions had its first acknowledgement of what was sent after `since`."""
+        """Return the time by which every partition had acknowledged a record sent after `since`."""
         firsts = [self.first_ack(partition, since) for partition in partitions]
         if any(first is None for first in firsts):
             return None

@@ -21,10 +21,10 @@ _READER = "aiokafka"
 
 
 class AiokafkaLoad:
-    """Produces `records_per_s` with `acks=all`, and follows the topic from its beginning.
+    """Produces `records_per_s` with `acks=all`, and tails the topic from its beginning.
 
-    A producer that reports an error is given up, with what it had not heard of; the next one has another name. aiokafka
-    gives up records after its request timeout, so that is no finding.
+    A producer that reports an error is abandoned with its unacknowledged records, and replaced by one with a new name. That
+    is not a violation, because aiokafka expires records after its request timeout.
     """
 
     def __init__(self, bootstrap: str, plan: Plan, history: History, records_per_s: int) -> None:
@@ -45,23 +45,23 @@ class AiokafkaLoad:
         ]
 
     def start(self) -> None:
-        """Begin."""
+        """Start the producer and the consumer."""
         for thread in self._threads:
             thread.start()
 
     def finish_producing(self) -> None:
-        """Let the producer deliver what it holds."""
+        """Wait until the producer has delivered its queued records."""
         self._stop_producing.set()
         self._threads[0].join()
 
     def finish_reading(self, ends: dict[int, int]) -> None:
-        """Let the follower read up to the log ends."""
+        """Wait until the consumer has reached the log end offsets."""
         self._ends = ends
         self._stop_reading.set()
         self._threads[1].join()
 
     def abandon(self) -> None:
-        """Let everything end soon, without waiting for it."""
+        """Signal all threads to stop, without waiting for them."""
         self._stop_producing.set()
         self._stop_reading.set()
 
@@ -95,7 +95,7 @@ class AiokafkaLoad:
                 self.client_errors[f"aiokafka producer: {type(error).__name__}"] += 1
                 await asyncio.sleep(0.2)
             finally:
-                # A producer that failed may wait for ever for what it cannot send.
+                # A failed producer may wait forever for records that it cannot send.
                 with contextlib.suppress(KafkaError, TimeoutError):
                     await asyncio.wait_for(producer.stop(), 5)
 
@@ -132,7 +132,7 @@ class AiokafkaLoad:
         if failed:
             raise failed[0]
 
-    # -- follower ------------------------------------------------------------------------------------------------------
+    # -- consumer --
 
     async def _follow(self) -> None:
         reads = self._history.polls.setdefault(_READER, [])
@@ -163,7 +163,7 @@ class AiokafkaLoad:
                         positions[partition.partition] = messages[-1].offset + 1
                     if self._stop_reading.is_set() and self._at_end(positions, quiet_since):
                         return
-            except KafkaError as error:  # for a place that is not there see `Load._go_back`
+            except KafkaError as error:  # see `Load._go_back` for offsets that are out of range
                 self.client_errors[f"aiokafka follower: {type(error).__name__}"] += 1
                 if self._stop_reading.is_set() and self._at_end(positions, quiet_since):
                     return

@@ -55,12 +55,12 @@ def _produce(topic: str, partition: int, batch: bytes, *, acks: int) -> bytes:
 
 
 class TimeIsUp(BaseException):
-    """Ends a neighbour wherever it is."""
+    """Interrupts a neighbour at any point."""
 
 
 @dataclass(slots=True)
 class Neighbour:
-    """A badly behaved client. `behave` may raise OSError at any time: being thrown out is its due."""
+    """A misbehaving client. `behave` may raise OSError at any time, because the broker is expected to disconnect it."""
 
     addresses: list[tuple[str, int]]
     extent: Extent
@@ -75,13 +75,13 @@ class Neighbour:
         )
 
     def run(self, behave: Callable[[Neighbour], None]) -> None:
-        """Behave so again and again, until the time is up."""
+        """Repeat the behaviour until the time is up."""
 
         def end(*_: object) -> None:
             raise TimeIsUp
 
         signal.signal(signal.SIGALRM, end)
-        # Again after a while, for an exception in a finalizer is lost.
+        # The timer repeats, because an exception that is raised inside a finalizer is lost.
         signal.setitimer(signal.ITIMER_REAL, self.extent.seconds, 5)
         with contextlib.suppress(TimeIsUp):
             while True:
@@ -96,14 +96,14 @@ class Neighbour:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def ask(self, sock: socket.socket, request: Any, answer: Any) -> None:
-        """Send a well-formed request of kafka-python, wait for its answer, and count the codes in it."""
+        """Send a valid request that kafka-python encodes, and count the error codes in its response."""
         request.with_header(1, "bad")
         sock.settimeout(ANSWER_TIMEOUT_S)
         sock.sendall(request.encode(header=True, framed=True))
         self.count(request, answer, _read_frame(sock))
 
     def count(self, request: Any, answer: Any, data: bytes) -> None:
-        """Count the error codes in an answer."""
+        """Count the error codes in a response."""
         found = answer.decode(data, version=request.API_VERSION, header=True).to_dict()
         for code in _codes(found):
             self.answers[ErrorCode(code).name] += 1
@@ -136,7 +136,7 @@ def _codes(value: Any) -> Iterator[int]:
 
 
 def garbage(me: Neighbour) -> None:
-    """Random bytes, some behind a plausible length."""
+    """Send random bytes, sometimes after a plausible length prefix."""
     with me.connect() as sock:
         data = me.rng.randbytes(me.rng.randrange(1, 5000))
         sock.sendall(data if me.rng.random() < 0.5 else struct.pack(">i", len(data)) + data)
@@ -145,7 +145,7 @@ def garbage(me: Neighbour) -> None:
 
 
 def impossible_length(me: Neighbour) -> None:
-    """Lengths that are negative, zero, too small, or as large as they get."""
+    """Send lengths that are negative, zero, too small or maximal."""
     with me.connect() as sock:
         sock.sendall(struct.pack(">i", me.rng.choice((-1, -(1 << 31), 0, 1, 7, (1 << 31) - 1, 300 << 20))))
         sock.settimeout(0.2)
@@ -155,7 +155,7 @@ def impossible_length(me: Neighbour) -> None:
 
 
 def other_protocol(me: Neighbour) -> None:
-    """HTTP, a TLS hello, SSH on the Kafka port."""
+    """Send HTTP, a TLS hello and SSH to the Kafka port."""
     with me.connect() as sock:
         sock.sendall(
             me.rng.choice(
@@ -171,7 +171,7 @@ def other_protocol(me: Neighbour) -> None:
 
 
 def malformed_requests(me: Neighbour) -> None:
-    """Known and unknown APIs in all versions with bodies that are cut, random, or full of huge counts."""
+    """Send known and unknown APIs in all versions, with truncated or random bodies or huge counts."""
     with me.connect() as sock:
         sock.settimeout(0.05)
         for _ in range(20):
@@ -192,7 +192,7 @@ def malformed_requests(me: Neighbour) -> None:
 
 
 def slow_loris(me: Neighbour) -> None:
-    """Many connections that each send a byte now and then."""
+    """Open many connections that each send an occasional byte."""
     with contextlib.ExitStack() as stack:
         socks = [stack.enter_context(me.connect()) for _ in range(CROWD)]
         frame = _frame(METADATA, 1, b"\0" * 500)
@@ -203,7 +203,7 @@ def slow_loris(me: Neighbour) -> None:
 
 
 def half_open(me: Neighbour) -> None:
-    """Many connections that say nothing at all."""
+    """Open many connections that send nothing."""
     with contextlib.ExitStack() as stack:
         for _ in range(CROWD):
             stack.enter_context(me.connect())
@@ -211,7 +211,7 @@ def half_open(me: Neighbour) -> None:
 
 
 def hang_up(me: Neighbour) -> None:
-    """Half a request, then a reset."""
+    """Send half a request, then reset the connection."""
     with me.connect() as sock:
         frame = _frame(API_VERSIONS, 0, b"")
         sock.sendall(frame * 5 + frame[: me.rng.randrange(len(frame))])
@@ -219,7 +219,7 @@ def hang_up(me: Neighbour) -> None:
 
 
 def never_read(me: Neighbour) -> None:
-    """Requests without end, and no answer ever taken."""
+    """Send requests endlessly and never read a response."""
     with me.connect() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         sock.settimeout(0.3)
@@ -245,7 +245,7 @@ def hoard_memory(me: Neighbour) -> None:
 
 
 def corrupt_batches(me: Neighbour) -> None:
-    """Produce requests whose batches are damaged: acks=0, so nothing comes back but the connection's fate."""
+    """Produce corrupt batches with acks=0, so that the broker can react only by closing the connection."""
     with me.connect() as sock:
         sock.settimeout(0.1)
         for _ in range(10):
@@ -257,7 +257,7 @@ def corrupt_batches(me: Neighbour) -> None:
 
 
 def never_read_records(me: Neighbour) -> None:
-    """Fetch the ordinary records and the list of all topics again and again, and take none of the answers."""
+    """Request the ordinary records and the list of all topics repeatedly, and never read a response."""
     with contextlib.ExitStack() as stack:
         fetch = struct.pack(">iiiibi", -1, 500, 1, 50 << 20, 0, 1)
         fetch += (
@@ -278,7 +278,7 @@ def never_read_records(me: Neighbour) -> None:
 
 @cache
 def _packed_batches() -> tuple[bytes, ...]:
-    """One that is just small enough unpacked, one that is too large, and one with very many records."""
+    """Return compressed batches: one just below the decompressed size limit, one above it, and one with many records."""
     return (
         build_batch([Record(value=bytes(30 << 20))], compression=Compression.GZIP),
         build_batch([Record(value=bytes(40 << 20))], compression=Compression.GZIP),
@@ -287,7 +287,7 @@ def _packed_batches() -> tuple[bytes, ...]:
 
 
 def packed_batches(me: Neighbour) -> None:
-    """Small batches that unpack to much, where the broker has to look into them."""
+    """Send small batches that expand greatly, to topics whose batches the broker must decompress."""
     batches = _packed_batches()
     with contextlib.ExitStack() as stack:
         socks = [stack.enter_context(me.connect(address)) for address in me.addresses]
@@ -302,7 +302,7 @@ def packed_batches(me: Neighbour) -> None:
 
 
 def long_lists(me: Neighbour) -> None:
-    """Requests that name very many things, most of which do not exist."""
+    """Send requests that list very many resources, most of which do not exist."""
     names = [f"nothing-{number}" for number in range(LONG_LIST)]
     numbers = list(range(LONG_LIST))
     request: Any
@@ -344,10 +344,10 @@ def long_lists(me: Neighbour) -> None:
 
 
 def many_connections(me: Neighbour) -> None:
-    """As many connections as one address gets; who is thrown out comes again."""
+    """Hold as many connections as one address may have, and reconnect after each disconnect."""
     with contextlib.ExitStack() as stack:
         for number in range(me.extent.connections):
-            # Half of them to one broker, to reach its limit.
+            # Half of the connections go to one broker, so that they reach its limit.
             address = me.addresses[0 if number % 2 else number // 2 % len(me.addresses)]
             with contextlib.suppress(OSError):
                 stack.enter_context(me.connect(address))
@@ -380,7 +380,7 @@ def _readable(socks: Iterable[socket.socket]) -> list[socket.socket]:
 
 
 def heavy_members(me: Neighbour) -> None:
-    """Members of groups whose metadata are as large as they may be, and some that are larger."""
+    """Join groups with member metadata at and above the size limit."""
     protocol_of = consumer.JoinGroupRequest.JoinGroupRequestProtocol
     with contextlib.ExitStack() as stack:
         waiting: dict[socket.socket, Any] = {}
@@ -432,7 +432,7 @@ NEIGHBOURS = (
 
 
 def disturb(behave: Callable[[Neighbour], None], me: Neighbour) -> dict[str, Any]:
-    """Let one neighbour loose for its time; return what came of it."""
+    """Run one neighbour for the configured time, and return its results."""
     me.run(behave)
     return {"rounds": me.rounds, "answers": dict(me.answers)}
 
@@ -464,7 +464,7 @@ def main() -> int:
     if extent.connections > most:
         parser.error(f"at most {most} connections fit into this process's limit of open files (ulimit -n)")
     _packed_batches()
-    os.nice(10)  # for want of a machine of their own
+    os.nice(10)  # the neighbours share the machine with the brokers
     chosen = [behave for behave in NEIGHBOURS if not arguments.only or behave.__name__ in arguments.only]
     crowd = [Neighbour(addresses, extent, random.Random(f"{arguments.seed}/{it.__name__}")) for it in chosen]
     began = time.monotonic()

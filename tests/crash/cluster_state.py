@@ -46,7 +46,7 @@ class Snapshot:
         )
 
     def problems(self, brokers: int) -> list[str]:
-        """Return why the cluster is not entirely well, a line for each reason: empty when it is."""
+        """Return one line for each problem of the cluster. The result is empty if the cluster is healthy."""
         found = []
         for broker_id in range(brokers):
             lease = self.leases.get(broker_id)
@@ -106,7 +106,7 @@ def _objects(connection: sqlite3.Connection, kind: str) -> list[Object]:
 
 
 def wait_until_well(store_file: Path, brokers: int, timeout_s: float) -> list[str]:
-    """Wait until every broker runs and every partition has a leader and a full ISR; return what is wrong at the end."""
+    """Wait until every broker runs and every partition has a leader and a full ISR. Return the remaining problems."""
     deadline = time.monotonic() + timeout_s
     while True:
         problems = read_state(store_file).problems(brokers)

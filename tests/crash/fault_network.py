@@ -13,9 +13,9 @@ class Network(Protocol):
     """Links between brokers and between brokers and clients."""
 
     def cut(self, broker: int, rng: random.Random) -> tuple[str, Heal]:
-        """Cut a broker off in some way; return what was done, and how to undo it."""
+        """Partition a broker from the network. Return a description and a function that undoes the fault."""
         ...
 
     def slow(self, broker: int, rng: random.Random) -> tuple[str, Heal]:
-        """Make a broker's link slow; return what was done, and how to undo it."""
+        """Slow down a broker's link. Return a description and a function that undoes the fault."""
         ...

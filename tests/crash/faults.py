@@ -27,7 +27,7 @@ def _nothing() -> None:
 
 @dataclass(slots=True)
 class Fault:
-    """A fault that was done at `at` (monotonic seconds); `heal` undoes it when `lasts_s` have passed."""
+    """A fault that was injected at the monotonic time `at`. `heal` undoes it after `lasts_s`."""
 
     kind: str
     what: str
@@ -40,7 +40,7 @@ class Fault:
 
 @dataclass(slots=True)
 class Site:
-    """Where faults are done; `active` are those that still last."""
+    """The target of faults. `active` holds the faults that are still in effect."""
 
     cluster: NemesisCluster
     topic: str
@@ -48,7 +48,7 @@ class Site:
     active: list[Fault] = field(default_factory=list)
 
     def lasting(self, *kinds: str) -> bool:
-        """Say whether a fault of one of these kinds (any at all, without an argument) still lasts."""
+        """Return whether a fault of one of these kinds, or by default of any kind, is in effect."""
         return any(not kinds or fault.kind in kinds for fault in self.active)
 
     def led_by(self, brokers: Iterable[int]) -> frozenset[int]:
@@ -97,7 +97,7 @@ def _signal_all(
 
 
 def kill_one(site: Site, rng: random.Random) -> Fault | None:
-    """SIGKILL to any broker; its supervisor sees it end and starts it again."""
+    """Send SIGKILL to a random broker, which its supervisor then restarts."""
     return _signal_all(site, "kill", [_some_broker(site, rng)], signal.SIGKILL)
 
 
@@ -121,7 +121,7 @@ def kill_all(site: Site, rng: random.Random) -> Fault | None:
 
 
 def stop_one(site: Site, rng: random.Random) -> Fault | None:
-    """SIGTERM to a broker: it hands over, stops, and is started again."""
+    """Send SIGTERM to a broker, which hands over its leaderships, stops and is restarted."""
     return _signal_all(site, "restart", [_some_broker(site, rng)], signal.SIGTERM)
 
 
@@ -132,7 +132,7 @@ def stop_leader(site: Site, rng: random.Random) -> Fault | None:
 
 
 def _resume(pid: int) -> None:
-    """Let a process go on, if nobody has ended it meanwhile."""
+    """Resume a process if it still exists."""
     send_signal(pid, signal.SIGCONT)
 
 
@@ -152,12 +152,12 @@ def _pause(site: Site, kind: str, broker: int, lasts_s: float) -> Fault | None:
 
 
 def pause_one(site: Site, rng: random.Random) -> Fault | None:
-    """Stop any broker for a while, mostly shorter than its Lease lasts."""
+    """Pause a random broker, usually for less than its Lease duration."""
     return _pause(site, "pause", _some_broker(site, rng), rng.uniform(2, 14))
 
 
 def pause_leader(site: Site, rng: random.Random) -> Fault | None:
-    """Stop a leader until its Lease is over and somebody else leads; then it wakes up and believes that it leads."""
+    """Pause a leader until its Lease expires and another broker leads. It then resumes, unaware that it was deposed."""
     leader = _some_leader(site, rng)
     return None if leader is None else _pause(site, "pause leader", leader, rng.uniform(11, 25))
 
@@ -166,7 +166,7 @@ def pause_leader(site: Site, rng: random.Random) -> Fault | None:
 
 
 def kill_controller(site: Site, rng: random.Random) -> Fault | None:
-    """SIGKILL to `strandline dev`: the kernel asks its brokers to stop, and the next one finds them or their remains."""
+    """Send SIGKILL to `strandline dev`. Its brokers get SIGTERM, and may still be running when it restarts."""
     if site.lasting() or site.cluster.supervisor_pid is None:
         return None
     hit, at = site.led_by(range(site.cluster.brokers)), time.monotonic()
@@ -184,7 +184,7 @@ def kill_controller(site: Site, rng: random.Random) -> Fault | None:
 
 
 def pause_controller(site: Site, rng: random.Random) -> Fault | None:
-    """Stop the controller: it wakes up with a view of the past."""
+    """Pause the controller, so that it resumes with a stale view."""
     pid = site.cluster.supervisor_pid
     if pid is None or site.lasting("pause controller"):
         return None
@@ -201,7 +201,7 @@ def pause_controller(site: Site, rng: random.Random) -> Fault | None:
 
 
 def second_controller(site: Site, rng: random.Random) -> Fault | None:
-    """Run another controller on the same store for a while, one that is not told which processes ended."""
+    """Run a second controller on the same store for a while. It is not notified when broker processes exit."""
     if site.lasting("two controllers"):
         return None
     process = subprocess.Popen(
@@ -220,7 +220,7 @@ def second_controller(site: Site, rng: random.Random) -> Fault | None:
 
 
 def lock_store(site: Site, rng: random.Random) -> Fault | None:
-    """Keep everybody from writing to the cluster store, sometimes for longer than Leases last; reads go on."""
+    """Block writes to the cluster store, sometimes for longer than the Lease duration. Reads still work."""
     if site.lasting("store"):
         return None
     connection = sqlite3.connect(site.cluster.store_file, isolation_level=None, timeout=5)
@@ -244,7 +244,7 @@ def lock_store(site: Site, rng: random.Random) -> Fault | None:
 
 
 def fill_disk(site: Site, rng: random.Random) -> Fault | None:
-    """Leave a broker's volume without space."""
+    """Fill a broker's volume."""
     broker = _some_leader(site, rng)
     if broker is None or broker not in site.cluster.volumes or site.lasting("full disk"):
         return None
@@ -259,11 +259,11 @@ def fill_disk(site: Site, rng: random.Random) -> Fault | None:
 
 
 def wipe_volume(site: Site, rng: random.Random) -> Fault | None:
-    """Kill a broker and take its volume away; only while all others have everything."""
+    """Kill a broker and wipe its volume, but only while all other replicas are in sync."""
     if site.lasting() or site.cluster.state().problems(site.cluster.brokers):
         return None
     if any(len(state.replicas) < 3 for state in site.cluster.state().partitions.values()):
-        return None  # the records would be gone, or be on one volume alone
+        return None  # the records would be lost or left on a single volume
     broker = _some_broker(site, rng)
     hit, at = site.led_by([broker]), time.monotonic()
     if not site.cluster.wipe_volume(broker):
@@ -275,7 +275,7 @@ def wipe_volume(site: Site, rng: random.Random) -> Fault | None:
 
 
 def elect(site: Site, rng: random.Random) -> Fault | None:
-    """Ask for the preferred leaders."""
+    """Request a preferred leader election."""
     del rng
     at = time.monotonic()
     answer = elect_preferred(site.cluster.bootstrap, site.topic)
@@ -283,9 +283,9 @@ def elect(site: Site, rng: random.Random) -> Fault | None:
 
 
 def reassign(site: Site, rng: random.Random) -> Fault | None:
-    """Give some partitions other replicas, or the same ones in another order, and ask for the preferred leaders.
+    """Reassign or reorder the replicas of some partitions, and request a preferred leader election.
 
-    Partitions really move only where there are more brokers than replicas.
+    Data moves only if there are more brokers than replicas.
     """
     state, at = site.cluster.state(), time.monotonic()
     replicas = {p.partition: s.replicas for p, s in state.partitions.items() if p.topic == site.topic}

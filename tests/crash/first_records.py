@@ -83,7 +83,7 @@ CLIENTS = {"librdkafka": by_librdkafka, "kafka-python": by_kafka_python}
 
 
 def one_by_one(bootstrap: str, name: str, count: int, replicas: int) -> Iterator[tuple[str, int]]:
-    """Yield topics, each created by a request of its own just before."""
+    """Yield topics, each created by its own request just before."""
     admin = AdminClient({"bootstrap.servers": bootstrap})
     for number in range(count):
         topic = f"{name}-{number}"
@@ -100,7 +100,7 @@ def at_once(bootstrap: str, name: str, count: int, replicas: int) -> Iterator[tu
 
 
 def by_metadata(_: str, name: str, count: int, __: int) -> Iterator[tuple[str, int]]:
-    """Yield topics that nobody created."""
+    """Yield the names of topics that do not exist yet."""
     for number in range(count):
         yield f"{name}-{number}", 0
 
@@ -109,7 +109,7 @@ WAYS = {"one by one": one_by_one, "at once": at_once, "by metadata": by_metadata
 
 
 def first_records(bootstrap: str, count: int, replicas: int) -> bool:
-    """Write the first record of `count` topics in every way, print how many arrived, return whether all did."""
+    """Write the first record of `count` topics for each creation method, and return whether all records arrived."""
     whole = True
     for client, connect in CLIENTS.items():
         for way, topics in WAYS.items():
@@ -129,11 +129,11 @@ def first_records(bootstrap: str, count: int, replicas: int) -> bool:
 
 
 def pipelined(bootstrap: str, count: int, replicas: int) -> bool:
-    """Write many small batches into new topics; print how many have them in order; return whether all do."""
+    """Write many small batches to new topics, and return whether every topic has them in order."""
     producer = librdkafka(
         bootstrap, **{"batch.num.messages": 5, "retry.backoff.ms": 5, "retries": 1000, "linger.ms": 1}
     )
-    producer.list_topics()  # connected already, it is there before a leader that takes its time
+    producer.list_topics()  # connect in advance, so that the records can arrive before a slow leader is ready
     topics = [f"pipelined-{number}" for number in range(count)]
     create(bootstrap, topics, PARTITIONS, replicas)
     failed: list[KafkaError] = []
@@ -177,7 +177,7 @@ def _say(text: str) -> None:
 
 
 def main() -> int:
-    """Run for each number of brokers; 1 if a record was refused or overtaken."""
+    """Run for each number of brokers. Return 1 if a record was rejected or reordered."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

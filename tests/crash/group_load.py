@@ -45,7 +45,7 @@ class GroupLoad:
         self._probe_thread = threading.Thread(target=self._probe_all, name="group-probe")
 
     def start(self) -> None:
-        """Create the topic, and begin."""
+        """Create the topic and start the clients."""
         create_topics(self._bootstrap, [TOPIC], PARTITIONS, self._replicas)
         self._folder.mkdir(parents=True, exist_ok=True)
         for client in (LIBRDKAFKA, AIOKAFKA):
@@ -67,7 +67,7 @@ class GroupLoad:
         self._probe_thread.start()
 
     def finish(self) -> None:
-        """Let everything be delivered and read, and everybody leave; then judge. Nothing may be broken any more."""
+        """Deliver and consume all records, let the members leave, and check the history. All faults must be healed."""
         self._producer.stop()
         self._history.ends = log_ends(self._bootstrap, self._places)
         for process, _ in self._workers:
@@ -88,7 +88,7 @@ class GroupLoad:
         self.verdict = check(self._history, longest_wait_s=LONGEST_WAIT_S)
 
     def close(self) -> None:
-        """End the members: by asking, then by force."""
+        """Stop the members, by force if necessary."""
         for process, _ in self._workers:
             if process.poll() is None:
                 self._tell(process, "finish")
@@ -103,7 +103,7 @@ class GroupLoad:
                 process.stdin.close()
 
     def abandon(self) -> None:
-        """End everything at once, without a judgement."""
+        """Stop everything immediately, without checking the history."""
         self._stop.set()
         self._producer.abandon()
         for process, _ in self._workers:
@@ -144,7 +144,7 @@ class GroupLoad:
                 try:
                     found = committed_offsets(self._bootstrap, group, self._places, "probe")
                 except KafkaException:
-                    continue  # a minute without an answer: the faults may last for longer
+                    continue  # no response for a minute, but the faults may last longer
                 except Exception as error:  # noqa: BLE001 - a thread's end must not go unnoticed
                     self.findings.append(f"the probe died: {error!r}")
                     return

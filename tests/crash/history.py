@@ -22,14 +22,14 @@ EXAMPLES_KEPT = 20
 
 
 class Key(NamedTuple):
-    """A record's identity: its producer and the number that this producer gave it, rising from 0."""
+    """A record's identity: its producer and its number, which that producer counts from 0."""
 
     producer: str
     number: int
 
 
 class Send(NamedTuple):
-    """A record was handed to a producer; `at` in seconds of one monotonic clock for the whole history."""
+    """A record was passed to a producer. `at` is in seconds on the history's monotonic clock."""
 
     key: Key
     partition: int
@@ -50,8 +50,8 @@ What consumers saw must stay all the same: they see committed records only.
 class Ack(NamedTuple):
     """A record was acknowledged.
 
-    With `UNKNOWN_OFFSET` the client only concluded it: librdkafka does when a later record of the same producer is
-    acknowledged while the answer for this one was lost with its connection.
+    `UNKNOWN_OFFSET` means that the client inferred the acknowledgement. librdkafka does that when the response was lost
+    with its connection and a later record of the same producer is acknowledged.
     """
 
     key: Key
@@ -61,7 +61,7 @@ class Ack(NamedTuple):
 
 
 class Read(NamedTuple):
-    """A record was read. `key` is None when the value is none that a producer could have sent."""
+    """A record was read. `key` is None if no producer could have sent the value."""
 
     partition: int
     offset: int
@@ -70,7 +70,7 @@ class Read(NamedTuple):
 
 @dataclass(slots=True)
 class History:
-    """All observations. `polls` holds per concurrent reader what it saw, in order."""
+    """All observations. `polls` holds the reads of each concurrent consumer, in order."""
 
     sends: list[Send] = field(default_factory=list)
     acks: list[Ack] = field(default_factory=list)
@@ -80,7 +80,7 @@ class History:
 
 @dataclass(slots=True)
 class Verdict:
-    """Counts per rule, and the first examples of each contradiction."""
+    """The number of violations of each rule, and the first examples."""
 
     sent: int = 0
     acked: int = 0
@@ -93,11 +93,11 @@ class Verdict:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing contradicts the rules."""
+        """Whether no rule was violated."""
         return not self.counts
 
     def found(self, rule: str, example: str) -> None:
-        """Count a contradiction."""
+        """Record a violation."""
         if rule in self.tolerated:
             self.passed_over[rule] += 1
             return
@@ -115,7 +115,7 @@ class Verdict:
 
 
 def check(history: History, *, tolerated: frozenset[str] = frozenset()) -> Verdict:
-    """Apply all rules to a finished history; breaches of `tolerated` rules are only counted, apart."""
+    """Check a finished history. Violations of `tolerated` rules are only counted, separately."""
     verdict = Verdict(
         sent=len(history.sends), acked=len(history.acks), read=len(history.final), tolerated=tolerated
     )
@@ -134,7 +134,7 @@ def check(history: History, *, tolerated: frozenset[str] = frozenset()) -> Verdi
 def _check_final(
     final: Iterable[Read], sends: dict[Key, Send], verdict: Verdict
 ) -> dict[Key, tuple[int, int]]:
-    """Check the log in itself; return where each record is (its first place)."""
+    """Check the final log on its own, and return the first position of each record."""
     places: dict[Key, tuple[int, int]] = {}
     next_offset: dict[int, int] = {}
     last_number: dict[tuple[int, str], int] = {}
@@ -164,7 +164,7 @@ def _check_final(
 def _check_acks(
     acks: Iterable[Ack], sends: dict[Key, Send], places: dict[Key, tuple[int, int]], verdict: Verdict
 ) -> None:
-    """Check that what acknowledgements said is so."""
+    """Check that each acknowledged record is at its acknowledged offset."""
     seen: set[Key] = set()
     owners: dict[tuple[int, int], Key] = {}
     for ack in acks:
@@ -189,7 +189,7 @@ def _check_acks(
 
 
 def _check_real_time(acks: Iterable[Ack], sends: dict[Key, Send], verdict: Verdict) -> None:
-    """Check that offsets rise with time: what was sent after an acknowledgement lies above it."""
+    """Check that a record sent after an acknowledgement has a higher offset than the acknowledged record."""
     by_partition: dict[int, list[Ack]] = defaultdict(list)
     for ack in acks:
         if ack.offset != UNKNOWN_OFFSET:
@@ -233,7 +233,7 @@ def _check_reader(
 
 
 def _lowest(final: Iterable[Read]) -> dict[int, int]:
-    """Return the log start of each partition that holds anything."""
+    """Return the log start offset of each non-empty partition."""
     starts: dict[int, int] = {}
     for partition, offset, _ in final:
         starts[partition] = min(offset, starts.get(partition, offset))

@@ -26,7 +26,7 @@ from tests.harness.dev_cluster import DevCluster
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run found."""
+    """The results of a run."""
 
     plan: Plan
     verdict: Verdict = field(default_factory=Verdict)
@@ -42,7 +42,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing was found."""
+        """Whether the run found no violation."""
         return self.verdict.ok and not self.findings
 
     def __str__(self) -> str:
@@ -69,7 +69,7 @@ class Outcome:
 
 
 def run(plan: Plan, data_dir: Path, *, options: tuple[str, ...] = ()) -> Outcome:
-    """Run one plan in an empty folder."""
+    """Run one plan in an empty directory."""
     outcome = Outcome(plan)
     rng = random.Random(plan.seed)
     started = time.monotonic()
@@ -79,7 +79,7 @@ def run(plan: Plan, data_dir: Path, *, options: tuple[str, ...] = ()) -> Outcome
         load.start()
         try:
             for _ in range(plan.kills):
-                # One in four hits the broker while it is starting or recovering.
+                # One kill in four hits the broker while it is starting or recovering.
                 time.sleep(rng.uniform(0, 0.3) if rng.random() < 0.25 else rng.uniform(0.2, plan.max_gap_s))
                 pid = cluster.signal_broker(signal.SIGKILL)
                 killed_at = time.monotonic()

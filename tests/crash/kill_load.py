@@ -40,7 +40,7 @@ _CODECS = ("none", "lz4", "zstd", "snappy", "gzip")
 
 @dataclass(slots=True)
 class Plan:
-    """What a run does."""
+    """The parameters of a run."""
 
     kills: int = 100
     seed: int = 0
@@ -60,10 +60,10 @@ class Plan:
 
 
 class Load:
-    """Producers and one reader, each in its thread, filling one history."""
+    """Producers and one consumer, each in its own thread, that record one history."""
 
     def __init__(self, bootstrap: str, plan: Plan, notes: Path | None = None) -> None:
-        """With `notes`, a folder, producers write down there what concerns their idempotence."""
+        """If `notes` is a directory, the producers log their idempotence events there."""
         self.history = History()
         self._notes = notes
         self.last_ack_at = time.monotonic()
@@ -85,7 +85,7 @@ class Load:
             thread.start()
 
     def finish(self) -> None:
-        """Let producers deliver what they hold, and the reader reach the end."""
+        """Wait until the producers have delivered their queued records and the consumer has reached the end."""
         self._stop_producing.set()
         for thread in self._producers:
             thread.join()
@@ -93,7 +93,7 @@ class Load:
         self._reader.join()
 
     def abandon(self) -> None:
-        """Let everything end soon, without waiting for it."""
+        """Signal all threads to stop, without waiting for them."""
         self._stop_producing.set()
         self._stop_reading.set()
 
@@ -230,7 +230,7 @@ class Load:
         return [TopicPartition(self._plan.topic, p) for p in range(self._plan.partitions)]
 
     def _take(self, message: Message, reads: list[Read]) -> bool:
-        """Take a record; return False for an error instead of one."""
+        """Record a message. Return False if it is an error."""
         error = message.error()
         if error is not None:
             self._note_error(error)
@@ -244,10 +244,10 @@ class Load:
         return True
 
     def _go_back(self, consumer: Consumer, message: Message, reads: list[Read]) -> None:
-        """Return to the reader's place after it was told that there is none.
+        """Seek back to the consumer's position after an out-of-range error.
 
-        One who was led elsewhere and does not know it yet (a process that stood still) may say so (design, invariant 3).
-        If the place is gone for good, the reader stays where it is, and that is a finding.
+        A deposed leader that was paused may return that error (design invariant 3). If the offset is permanently gone, the
+        consumer stays stuck, which is reported as a violation.
         """
         error, partition = message.error(), message.partition()
         if error is None or error.code() not in LOST_PLACE or partition is None:
@@ -276,7 +276,7 @@ class Load:
 
 
 def end_offsets(consumer: Consumer, partitions: int, topic: str = TOPIC) -> dict[int, int]:
-    """Ask for the high watermarks, patiently: the broker may just be starting."""
+    """Return the high watermarks, with retries because the broker may be starting."""
     deadline = time.monotonic() + STUCK_S
     ends: dict[int, int] = {}
     while len(ends) < partitions:
@@ -299,7 +299,7 @@ def encode(key: Key) -> bytes:
 
 
 def decode(value: bytes | None) -> Key | None:
-    """Return the key of a value, None if it is not exactly what `encode` makes."""
+    """Return the key of a value, or None unless the value is exactly what `encode` returns."""
     try:
         producer, number, _ = (value or b"").split(b":", 2)
         key = Key(producer.decode(), int(number))
@@ -309,7 +309,7 @@ def decode(value: bytes | None) -> Key | None:
 
 
 def producer_fatal(error: KafkaException) -> str:
-    """Say whether an exception ended its producer."""
+    """Return whether an exception is fatal for its producer."""
     cause = error.args[0] if error.args else None
     return "(fatal)" if isinstance(cause, KafkaError) and cause.fatal() else ""
 

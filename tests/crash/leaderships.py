@@ -10,7 +10,7 @@ _TIMEOUT_MS = 5_000
 
 
 def elect_preferred(bootstrap: str, topic: str) -> str:
-    """Ask for the preferred leader of each partition of a topic."""
+    """Request a preferred leader election for each partition of a topic."""
 
     def ask(admin: Any) -> str:
         response = admin.elect_leaders(0, [topic], timeout_ms=_TIMEOUT_MS, raise_errors=False)
@@ -25,7 +25,7 @@ def elect_preferred(bootstrap: str, topic: str) -> str:
 
 
 def shuffle_replicas(bootstrap: str, topic: str, targets: Mapping[int, Sequence[int]]) -> str:
-    """Ask for these replicas, the first of each being the preferred leader."""
+    """Reassign partitions to these replicas. The first replica of each is the preferred leader."""
     from kafka import TopicPartition  # type: ignore[import-untyped]
 
     def ask(admin: Any) -> str:
@@ -44,7 +44,7 @@ def _count(codes: Sequence[int]) -> str:
 
 
 def _with_admin(bootstrap: str, ask: Any) -> str:
-    # Here, because its import warns of its own use of the standard library.
+    # Imported here, because kafka-python emits a deprecation warning on import.
     from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
     from kafka.errors import KafkaError
 

@@ -22,11 +22,11 @@ _READ_BYTES = 1 << 20
 
 
 class Violation(AssertionError):  # noqa: N818 # it names what was found
-    """A log broke a promise."""
+    """A log violated one of its guarantees."""
 
 
 class Written(NamedTuple):
-    """A batch as it lies in the log."""
+    """A batch as it is stored in the log."""
 
     header: BatchHeader
     content: bytes
@@ -76,7 +76,7 @@ class ProducerModel:
 
 @dataclass(slots=True)
 class LogModel:
-    """Expectations of one log; see the module."""
+    """The expected contents of one log."""
 
     name: str
     batches: list[Written] = field(default_factory=list)
@@ -90,17 +90,17 @@ class LogModel:
 
     @property
     def end_offset(self) -> int:
-        """Where the next batch goes."""
+        """The offset of the next batch."""
         return self.batches[-1].header.next_offset if self.batches else self.start_at_most
 
-    # ---- what happens to the log
+    # ---- events
 
     def attempt(self, batch: bytes, base_offset: int) -> None:
-        """Take note that a batch is being written; it may or may not survive."""
+        """Record that a batch is being written and may or may not survive."""
         self.attempted[base_offset].add(bytes(batch))
 
     def committed(self, batches: list[bytes]) -> None:
-        """Take note that batches were written."""
+        """Record that batches were written."""
         for content in batches:
             ((_, header),) = iter_batches(content)
             self.batches.append(Written(header, bytes(content)))
@@ -109,32 +109,32 @@ class LogModel:
                 producer.next_sequence = header.last_sequence + 1
 
     def acknowledged(self, synced_end: int) -> None:
-        """Take note that the log promised to keep everything below `synced_end`."""
+        """Record that the log reported everything below `synced_end` as durable."""
         self.acked_end = max(self.acked_end, synced_end)
 
     def starting_at(self, offset: int, *, done: bool) -> None:
-        """Take note that the log start is moving to `offset`, or has moved."""
+        """Record that the log start offset may have moved to `offset`."""
         self.start_at_most = max(self.start_at_most, offset)
         if done:
             self.start_at_least = max(self.start_at_least, offset)
 
     def started_at(self, offset: int) -> None:
-        """Take note that the log start is at `offset`, and will not move for now."""
+        """Record that the log start offset is `offset` and is not being changed."""
         self.start_at_least = self.start_at_most = offset
 
     def truncated(self, offset: int) -> None:
-        """Take note that everything from the batch that holds `offset` on is gone for good."""
+        """Record that the batch that holds `offset` and all later batches are permanently removed."""
         if offset >= self.end_offset:
-            return  # nothing to cut, so nothing was synced: failed appends may still come back
+            return  # the truncation synced nothing, so failed appends may still reappear
         self.batches = [batch for batch in self.batches if batch.header.last_offset < offset]
         for base in [base for base in self.attempted if base >= self.end_offset]:
             del self.attempted[base]
         self.rewind_producers()
 
-    # ---- what must be so
+    # ---- checks
 
     def check(self, log: Log) -> None:
-        """Compare a reopened log with the model, then take over what it holds."""
+        """Compare a reopened log with the model, then adopt the log's contents."""
         self.check_bounds(log)
         found = read_log(log)
         truth = {batch.header.base_offset: batch.content for batch in self.batches}
@@ -171,7 +171,7 @@ class LogModel:
         demand([batch.content for batch in read_log(log)] == expected, f"{log}: holds other batches")
 
     def check_bounds(self, log: Log) -> None:
-        """The log reaches as far as it must and starts where it may."""
+        """Check that the log's start and end offsets are within the allowed ranges."""
         demand(
             log.end_offset >= self.acked_end,
             f"{log}: ends at {log.end_offset}, acknowledged was {self.acked_end}",
@@ -184,7 +184,7 @@ class LogModel:
         )
 
     def _check_sequences(self, log: Log, found: list[Written]) -> None:
-        """Every producer's sequences follow each other: nothing twice, nothing skipped."""
+        """Check that each producer's sequence numbers have no duplicates and no gaps."""
         following: dict[tuple[int, int], int] = {}
         for header, _ in found:
             if header.producer_id >= 0:
@@ -198,7 +198,7 @@ class LogModel:
                 following[key] = header.last_sequence + 1
 
     def _check_epochs(self, log: Log) -> None:
-        """The log knows where each epoch ended."""
+        """Check the end offset of each leader epoch."""
         epochs = sorted({batch.header.leader_epoch for batch in self.batches})
         for number, epoch in enumerate(epochs):
             if number + 1 < len(epochs):
@@ -216,7 +216,7 @@ class LogModel:
             self.newest_epoch = max(self.newest_epoch, log.last_epoch)
 
     def rewind_producers(self) -> None:
-        """Let each producer go on behind its last batch that is there, as a client that retries does."""
+        """Resume each producer after its last surviving batch, as a retrying client does."""
         last: dict[int, BatchHeader] = {}
         for header, _ in self.batches:
             last[header.producer_id] = header
@@ -224,11 +224,11 @@ class LogModel:
             if producer_id in last:
                 self.producers[producer_id].next_sequence = last[producer_id].last_sequence + 1
             else:
-                # Nothing of it is left: the broker may have forgotten it, so it starts over under another id.
+                # None of its batches survived, so the broker may have forgotten the producer. It restarts with a new id.
                 del self.producers[producer_id]
 
     def check_producers(self, log: Log, now_ms: int) -> None:
-        """Retries of the last batches are recognised, and gaps refused. Leaves nothing staged."""
+        """Check that retries of the last batches are deduplicated and that gaps are rejected. Leaves nothing staged."""
         by_producer: dict[int, list[Written]] = defaultdict(list)
         for batch in self.batches:
             if batch.header.producer_id in self.producers and batch.header.base_offset >= log.start_offset:
@@ -252,7 +252,8 @@ class LogModel:
         try:
             staged = log.stage(memoryview(again), max(0, log.last_epoch), now_ms)
         except KafkaError as error:
-            # As in Kafka a snapshot keeps one batch per producer: an older one may be refused, but never taken.
+            # As in Kafka, a snapshot keeps one batch per producer. A retry of an older batch may be rejected, but must
+            # never be appended.
             old = error.code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and not is_last
             demand(old, f"{log}: the retry of {header.base_offset} gave {error}")
             self.refused_retries += 1

@@ -16,7 +16,7 @@ from strandline_operator.controller.loop import Controller
 
 
 async def control(store_file: str) -> None:
-    """Run a controller; it goes on until it is cancelled."""
+    """Run a controller until it is cancelled."""
     store = SqliteStore(store_file)
     try:
         await Controller(

@@ -52,7 +52,7 @@ COUNTERS = {
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """How much the neighbours do."""
+    """The intensity of the neighbours' load."""
 
     seconds: float = 30.0
     connections: int = 6_000
@@ -65,7 +65,7 @@ class Extent:
 
 
 class OrdinaryClients:
-    """A producer with `acks=all`, a consumer in a group, and one that connects anew again and again."""
+    """A producer with `acks=all`, a consumer in a group, and a client that keeps reconnecting."""
 
     def __init__(self, bootstrap: str) -> None:
         self.history = History()
@@ -94,7 +94,7 @@ class OrdinaryClients:
             thread.join()
 
     def wait_for_first_record(self) -> None:
-        """Wait until a record went the whole way. Raises RuntimeError."""
+        """Wait until a record has been produced and consumed. Raises RuntimeError."""
         deadline = time.monotonic() + PATIENCE_S
         while not self.read_at:
             if time.monotonic() > deadline or self.failures:
@@ -159,7 +159,7 @@ class OrdinaryClients:
         self.history.final = reads
 
     def _arrive(self) -> None:
-        """Connect and ask for the versions, as every client does first."""
+        """Connect and send ApiVersions, as every client does first."""
         host, _, port = self._bootstrap.partition(",")[0].rpartition(":")
         request = struct.pack(">ihhih", 10, 18, 0, 1, -1)
         while not self._stop.wait(0.2):
@@ -176,7 +176,7 @@ class OrdinaryClients:
 
 @dataclass(slots=True)
 class Watch:
-    """Looks at the cluster store: who holds which Lease, all the time, and who leads what, in the end."""
+    """Watches the Lease holders in the cluster store continuously, and checks the partition leaders at the end."""
 
     store_file: Path
     findings: list[str] = field(default_factory=list)
@@ -191,7 +191,7 @@ class Watch:
         while not self._stop.wait(0.25):
             with contextlib.suppress(sqlite3.Error):
                 self._look_at_leases(first, renewals, found)
-        # Epochs only rise, so that one look at the end finds every change.
+        # Epochs only increase, so one read at the end detects every change.
         last = read_state(self.store_file)
         for place, partition in first.partitions.items():
             after = last.partitions.get(place)
@@ -223,7 +223,7 @@ class Watch:
 
 @dataclass(slots=True)
 class Phase:
-    """A stretch of time, and the latencies of what began in it, in milliseconds."""
+    """A time interval, and the latencies in milliseconds of the operations that began in it."""
 
     name: str
     begin: float = 0.0
@@ -232,7 +232,7 @@ class Phase:
     memory_mib: list[int] = field(default_factory=list)
 
     def measure(self, clients: OrdinaryClients) -> None:
-        """Take what belongs to this phase."""
+        """Collect the samples that belong to this phase."""
         sent = {send.key: send.at for send in clients.history.sends if self.begin <= send.at < self.end}
         acked = ((sent[ack.key], ack.at) for ack in clients.history.acks if ack.key in sent)
         read = ((at, clients.read_at[key]) for key, at in sent.items() if key in clients.read_at)
@@ -247,7 +247,7 @@ class Phase:
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run found."""
+    """The results of a run."""
 
     phases: tuple[Phase, Phase]
     verdict: Verdict
@@ -262,7 +262,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether nobody was harmed."""
+        """Whether the brokers and the ordinary clients were unharmed."""
         return self.verdict.ok and not self.failures and not any("Lease" in change for change in self.changes)
 
     def __str__(self) -> str:
@@ -308,7 +308,7 @@ def _counts(counts: Counter[str]) -> str:
 
 
 def _memory_mib(pids: Iterable[int]) -> list[int]:
-    """Return the largest memory that processes had so far."""
+    """Return the peak memory of the processes."""
     texts = [Path(f"/proc/{pid}/status").read_text() for pid in pids]
     return [int(text.partition("VmHWM:")[2].split()[0]) >> 10 for text in texts]
 
@@ -350,7 +350,7 @@ def _refusals(state: Snapshot) -> dict[str, Counter[str]]:
 
 
 def disturb(bootstrap: str, extent: Extent, seed: int, only: Sequence[str]) -> dict[str, Any]:
-    """Run the neighbours to their end; return what they did."""
+    """Run the neighbours to completion and return their reports."""
     options = [f"--{name}={getattr(extent, name)}" for name in Extent.__slots__]
     done = subprocess.run(
         [
@@ -372,7 +372,7 @@ def disturb(bootstrap: str, extent: Extent, seed: int, only: Sequence[str]) -> d
 
 
 def run(extent: Extent, data_dir: Path, *, seed: int = 0, only: Sequence[str] = ()) -> Outcome:
-    """Run both phases in an empty folder."""
+    """Run both phases in an empty directory."""
     with DevCluster(data_dir, brokers=BROKERS) as cluster:
         create_topics(cluster.bootstrap, [ORDINARY_TOPIC], PARTITIONS, BROKERS)
         create_topics(cluster.bootstrap, [PACKED_TOPIC], PARTITIONS, BROKERS, {"compression.type": "zstd"})
@@ -414,7 +414,7 @@ def run(extent: Extent, data_dir: Path, *, seed: int = 0, only: Sequence[str] = 
 
 
 def main() -> int:
-    """Run and print; 1 if anybody was harmed."""
+    """Run and print the results. Return 1 if a broker or an ordinary client was harmed."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -38,7 +38,7 @@ _TICK_S = 0.02
 
 @dataclass(frozen=True, slots=True)
 class NemesisPlan:
-    """What a run does. With `faults`, exactly these are done one after the other, for as long as it takes."""
+    """The parameters of a run. With `faults`, exactly those faults are injected in order, however long that takes."""
 
     minutes: float = 10.0
     kinds: tuple[str, ...] = DEFAULT_KINDS
@@ -48,7 +48,7 @@ class NemesisPlan:
 
 
 class Nemesis:
-    """Does faults to a running cluster and measures what they cost."""
+    """Injects faults into a running cluster and measures their impact."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class Nemesis:
         """Done, and not measured yet."""
 
     def run(self) -> None:
-        """Do faults until the time is over; undo them all."""
+        """Inject faults until the time is up, then undo them all."""
         deadline = self._started_at + self._plan.minutes * 60
         planned = iter(self._plan.faults)
         while not self._outcome.findings:
@@ -86,7 +86,7 @@ class Nemesis:
                 self._pass(0.1)
                 continue
             self._begin(fault)
-            # Mostly one fault after the other, so that each one's cost is its own; sometimes one upon the other.
+            # Faults usually run one at a time, so that each one's impact can be measured. Sometimes they overlap.
             if self._plan.faults or self._rng.random() < 0.65:
                 self._settle()
                 self._pass(self._rng.uniform(0.5, 4))
@@ -96,7 +96,7 @@ class Nemesis:
         self.undo()
 
     def undo(self) -> None:
-        """Undo every fault that still lasts."""
+        """Undo every active fault."""
         for fault in self._site.active:
             fault.heal()
         self._site.active.clear()
@@ -117,7 +117,7 @@ class Nemesis:
         self._say(f"[{fault.at - self._started_at:7.1f} s] {fault.kind}: {fault.what}")
 
     def _settle(self) -> None:
-        """Wait until no fault lasts, and every partition that was hit takes writes."""
+        """Wait until no fault is active and every affected partition accepts writes."""
         since = time.monotonic()
         while self._site.active or self._pending:
             if self._site.active:
@@ -131,7 +131,7 @@ class Nemesis:
             self._pass(_TICK_S)
 
     def _pass(self, duration_s: float) -> None:
-        """Let time pass: faults end, writes come back."""
+        """Wait while faults expire and writes recover."""
         until = (before := time.monotonic()) + duration_s
         while True:
             now = time.monotonic()
@@ -171,7 +171,7 @@ def run(
     say: Callable[[str], None] = lambda _: None,
     make_site: Callable[[NemesisCluster], Site] = lambda cluster: Site(cluster, TOPIC),
 ) -> NemesisOutcome:
-    """Run one plan with a cluster that is not started yet; the clients keep their notes in `folder`."""
+    """Run one plan on a cluster that is not started yet. The clients write their logs to `folder`."""
     outcome = NemesisOutcome(plan.load.seed)
     started = time.monotonic()
     with cluster:
@@ -190,11 +190,13 @@ def run(
                 outcome.well_after_s = time.monotonic() - healed_at
                 load.finish()
                 load.judge(outcome)
-                # Nobody writes any more: now every replica must get everything.
+                # Writes have stopped, so every replica must now catch up.
                 stuck = cluster.wait_until_well(WELL_S)
             outcome.findings += [f"stuck cluster: {why}" for why in stuck]
             for finding in outcome.findings:
-                say(f"FINDING {finding}")  # now, and in the summary: what follows may take its time
+                say(
+                    f"FINDING {finding}"
+                )  # printed now as well as in the summary, because the remaining steps may be slow
         finally:
             nemesis.undo()
             load.abandon()
@@ -215,7 +217,7 @@ def run(
 
 
 def add_arguments(parser: argparse.ArgumentParser, kinds: tuple[str, ...]) -> None:
-    """Add what all programs around a nemesis take."""
+    """Add the arguments that all nemesis programs share."""
     parser.add_argument(
         "--minutes", type=float, default=10.0, help="of faults; healing and reading come on top"
     )
@@ -231,7 +233,7 @@ def add_arguments(parser: argparse.ArgumentParser, kinds: tuple[str, ...]) -> No
 
 
 def read_plan(arguments: argparse.Namespace, parser: argparse.ArgumentParser) -> NemesisPlan:
-    """Return the plan that was asked for; exits with 2 for what does not exist."""
+    """Return the requested plan. Exits with status 2 for an unknown name."""
     kinds = tuple(arguments.faults.split(","))
     unknown = sorted(set(kinds) - KINDS.keys())
     if unknown:
@@ -247,15 +249,14 @@ def read_plan(arguments: argparse.Namespace, parser: argparse.ArgumentParser) ->
 
 
 def options_of(plan: NemesisPlan, more: list[str]) -> tuple[str, ...]:
-    """Return what `strandline dev` is told besides its brokers."""
+    """Return the options for `strandline dev`, apart from the number of brokers."""
     return ("--config", f"offsets.topic.num.partitions={plan.load.partitions}", *more)
 
 
 def run_program(torment: Callable[[], NemesisOutcome]) -> None:
-    """Run to the end, print the summary and end the process: 0 when nothing was found.
+    """Run to completion, print the summary, and exit the process, with status 0 if there was no violation.
 
-    SIGTERM undoes everything, as ctrl-C does. Clients' threads may go on for as long as they like after a failure: nobody
-    waits for them.
+    SIGTERM undoes all faults, as Ctrl-C does. After a failure, the process exits without waiting for client threads.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -274,7 +275,8 @@ def say(text: str) -> None:
 
 def main() -> None:
     """Run from the command line."""
-    logging.basicConfig(level=logging.CRITICAL)  # clients say what they cannot reach; it is in the counts
+    # clients log every connection failure, and the counts already include those
+    logging.basicConfig(level=logging.CRITICAL)
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     add_arguments(parser, DEFAULT_KINDS)
     arguments = parser.parse_args()

@@ -62,7 +62,7 @@ class NemesisCluster(DevCluster):
             self._clean_up()
 
     def _clean_up(self) -> None:
-        """End what outlived its supervisor, and unmount."""
+        """Kill processes that outlived their supervisor, and unmount the volumes."""
         for broker in range(self.brokers):
             pid = self.any_pid(broker)
             if pid is not None:
@@ -86,22 +86,22 @@ class NemesisCluster(DevCluster):
         return read_state(self.store_file)
 
     def wait_until_well(self, timeout_s: float) -> list[str]:
-        """Wait until all is well; return what is not by then."""
+        """Wait until the cluster is healthy, and return the problems that remain at the timeout."""
         return wait_until_well(self.store_file, self.brokers, timeout_s)
 
     def any_pid(self, broker: int) -> int | None:
-        """Return the process id of a broker, also of one that outlived its supervisor; None while none runs."""
+        """Return the process id of a broker, even one that outlived its supervisor, or None if it is not running."""
         directory = self.data_dir / f"broker-{broker}"
         try:
             pid = int((directory / "pid").read_text())
             command = Path(f"/proc/{pid}/cmdline").read_bytes()
         except (OSError, ValueError):
             return None
-        # A zombie has no command line; another process has another one.
+        # A zombie has no command line, and a process that reused the id has a different one.
         return pid if f"{directory}{os.sep}".encode() in command else None
 
     def send(self, broker: int, number: signal.Signals) -> int | None:
-        """Send a signal to a broker; return its process id, None when none runs."""
+        """Send a signal to a broker. Return its process id, or None if it is not running."""
         pid = self.any_pid(broker)
         if pid is None or not send_signal(pid, number):
             return None

@@ -24,7 +24,7 @@ TOPIC = "nemesis"
 
 @dataclass(frozen=True, slots=True)
 class LoadPlan:
-    """How much of everything."""
+    """The size of the workload."""
 
     seed: int = 0
     partitions: int = 6
@@ -36,7 +36,7 @@ class LoadPlan:
 
 
 class NemesisLoad:
-    """All clients; `start`, then `finish` when nothing is broken any more."""
+    """All clients. Call `start`, and call `finish` after all faults are healed."""
 
     def __init__(self, bootstrap: str, plan: LoadPlan, folder: Path) -> None:
         share = max(10, plan.records_per_s // 5)
@@ -64,14 +64,14 @@ class NemesisLoad:
         self.watch = AckWatch(self._durable.history)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the clients."""
         if self._groups is not None:
             self._groups.start()
         for part in (self._durable, self._relaxed, self._aiokafka, self._rereader):
             part.start()
 
     def finish(self) -> None:
-        """Let everything be delivered and read; read the logs back."""
+        """Deliver and consume all records, then read the logs back."""
         self._aiokafka.finish_producing()
         for load in (self._durable, self._relaxed):
             load.finish()
@@ -87,14 +87,14 @@ class NemesisLoad:
         self._rereader.seen.check(self._durable.history.final)
 
     def abandon(self) -> None:
-        """Let everything end after a failure of the harness, without waiting for it."""
+        """Signal all clients to stop after a failure of the harness, without waiting for them."""
         for part in (self._durable, self._relaxed, self._aiokafka, self._rereader):
             part.abandon()
         if self._groups is not None:
             self._groups.abandon()
 
     def judge(self, outcome: NemesisOutcome) -> None:
-        """Write down what was seen, and all that contradicts."""
+        """Record the observations and all violations."""
         outcome.verdicts["acks=all"] = check(self._durable.history)
         outcome.verdicts["acks=1"] = check(self._relaxed.history, tolerated=UNREPLICATED)
         for part in (self._durable, self._relaxed, self._aiokafka):

@@ -15,7 +15,7 @@ HELD_UP_S = 1.0
 
 @dataclass(slots=True)
 class Measured:
-    """A fault with what it cost. `recovered_s` is None when it took nobody's leader, or writes did not come back."""
+    """A fault and its impact. `recovered_s` is None if the fault hit no leader or writes never recovered."""
 
     fault: Fault
     recovered_s: float | None
@@ -31,7 +31,7 @@ class Measured:
 
 @dataclass(slots=True)
 class NemesisOutcome:
-    """What a run found; nothing found means `ok`."""
+    """The results of a run."""
 
     seed: int
     duration_s: float = 0.0
@@ -48,7 +48,7 @@ class NemesisOutcome:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing was found."""
+        """Whether the run found no violation."""
         return not self.findings and all(verdict.ok for verdict in self.verdicts.values())
 
     def __str__(self) -> str:

@@ -24,12 +24,12 @@ _SHAPES = ("5mbit", "1mbit", "256kbit")
 
 
 class NetnsError(Exception):
-    """A command of iproute2 failed; the message holds what it said."""
+    """An iproute2 command failed. The message includes its output."""
 
 
 @functools.cache
 def available() -> bool:
-    """Say whether network namespaces and their links can be made here."""
+    """Return whether this machine can create network namespaces and links."""
     if os.geteuid() != 0 or not shutil.which("ip"):
         return False
     try:
@@ -40,7 +40,7 @@ def available() -> bool:
 
 
 class Netns:
-    """The namespaces; a context manager. `Network` for faults."""
+    """A context manager for the namespaces, which implements `Network` for faults."""
 
     def __init__(self, brokers: int) -> None:
         self.brokers = brokers
@@ -78,7 +78,7 @@ class Netns:
         _ip("-n", namespace, "link", "set", "lo", "up")
 
     def _connect(self, end: int) -> None:
-        """Plug an end into the bridge; its hardware address tells its number."""
+        """Attach an endpoint to the bridge. Its MAC address encodes its number."""
         switch, port = self.namespace("switch"), f"port{end + 1}"
         mine = self._host_link if end == HOST else "eth0"
         where = () if end == HOST else ("-n", self.namespace(end))
@@ -95,7 +95,7 @@ class Netns:
         _ip(*where, "link", "set", mine, "up")
 
     def close(self) -> None:
-        """Remove everything, whatever was made of it. Links go with their namespaces."""
+        """Remove everything that was created. Links are removed with their namespaces."""
         for link in (self._host_link, f"sl{self._tag}0"):
             subprocess.run(["ip", "link", "del", link], check=False, capture_output=True)
         for namespace in reversed(self._made):
@@ -112,7 +112,7 @@ class Netns:
 
     @property
     def placeholder(self) -> str:
-        """An address in this network that is nobody's, to be replaced by each broker's own."""
+        """An unused address in this network, which is replaced by each broker's own."""
         return f"{self._prefix}.200"
 
     def _hardware_address(self, end: int) -> str:
@@ -121,7 +121,7 @@ class Netns:
     # -- faults --------------------------------------------------------------------------------------------------------
 
     def block(self, sender: int, receiver: int) -> None:
-        """Let nothing that one end sends reach another."""
+        """Drop all packets from one endpoint to another."""
         self._point(sender, receiver, _NOBODY)
 
     def unblock(self, sender: int, receiver: int) -> None:
@@ -137,7 +137,7 @@ class Netns:
         )
 
     def cut(self, broker: int, rng: random.Random) -> tuple[str, Heal]:
-        """Cut a broker off: from the others, from one of them, from everybody; both ways, or one way."""
+        """Cut a broker off from one broker, all brokers or all hosts, in one or both directions."""
         others = [other for other in range(self.brokers) if other != broker]
         whom = rng.choice(("the others", "the others", "one", "everybody"))
         if whom == "one" and others:
@@ -165,7 +165,7 @@ class Netns:
         return heal
 
     def slow(self, broker: int, rng: random.Random) -> tuple[str, Heal]:
-        """Make a link slow in both directions: with delay where the kernel has netem, else with little bandwidth."""
+        """Slow a link down in both directions, with a delay if the kernel has netem, otherwise with a bandwidth limit."""
         switch, port = self.namespace("switch"), f"port{broker + 1}"
         ends = (("-n", self.namespace(broker), "eth0"), ("-n", switch, port))
         delay_ms = rng.choice((20, 100, 400))

@@ -28,7 +28,7 @@ DEFAULT_KINDS = ("partition", "partition", "partition", "kill", "pause", "restar
 
 
 class NetnsCluster(NemesisCluster):
-    """A nemesis' cluster in the namespaces of `network`, which must be there for as long as it runs."""
+    """A nemesis cluster in the namespaces of `network`, which must outlive the cluster."""
 
     def __init__(self, data_dir: Path, network: Netns, *, assignments: tuple[str, ...] = ()) -> None:
         port = reserve_ports(network.brokers, http=True)
@@ -48,7 +48,7 @@ class NetnsCluster(NemesisCluster):
         return [sys.executable, "-m", "tests.crash.netns_dev", self._spec.to_json()]
 
     def start(self) -> None:
-        """See `DevCluster.start`; the ready line knows nothing of namespaces."""
+        """See `DevCluster.start`. The addresses in the ready line do not account for the namespaces."""
         super().start()
         self.bootstrap = self._spec.bootstrap
 

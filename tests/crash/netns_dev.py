@@ -19,7 +19,7 @@ from strandline_operator.cli.layout import DataDir
 
 @dataclass(frozen=True, slots=True)
 class NetnsDev:
-    """What to start; `namespaces` and `addresses` are those of brokers 0, 1, ..."""
+    """The cluster to start. `namespaces` and `addresses` are indexed by broker id."""
 
     data_dir: str
     port: int
@@ -34,7 +34,7 @@ class NetnsDev:
 
     @property
     def bootstrap(self) -> str:
-        """What clients connect to."""
+        """The bootstrap address for clients."""
         return ",".join(f"{address}:{self.port + i}" for i, address in enumerate(self.addresses))
 
 
@@ -63,7 +63,7 @@ def run(spec: NetnsDev) -> int:
     for process in processes:
         namespace, address = spec.namespaces[process.broker_id], spec.addresses[process.broker_id]
         command = [
-            # The second one is the listener between brokers.
+            # The second replacement is for the inter-broker listener.
             word.replace(spec.placeholder, address).replace("://127.0.0.1:", f"://{address}:")
             for word in process.command
         ]

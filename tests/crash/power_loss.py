@@ -40,7 +40,7 @@ PRODUCERS = 3
 
 @dataclass(slots=True)
 class Topic:
-    """A topic of one partition that exists by the word of the cluster store."""
+    """A single-partition topic that exists according to the cluster store."""
 
     name: str
     topic_id: UUID
@@ -74,7 +74,7 @@ class World:
         self.counts[word] = self.counts.get(word, 0) + 1
 
     def config(self) -> LogConfig:
-        """Draw a configuration with small limits, so that everything happens within a few records."""
+        """Draw a configuration with small limits, so that a few records reach all of them."""
         rng = self.rng
         return LogConfig(
             segment_bytes=rng.choice((400, 700, 1500, 6000)),
@@ -128,7 +128,7 @@ class Session:
         return log
 
     def step(self) -> None:
-        """Do one random thing."""
+        """Perform one random operation."""
         if not self.world.topics:
             self.create_topic()
             return
@@ -210,7 +210,7 @@ class Session:
     # ---- appends
 
     def _make(self, topic: Topic) -> list[bytearray]:
-        """Make one to four batches of several producers, as they come from clients."""
+        """Build one to four batches from several producers, as clients send them."""
         model, rng = topic.model, self.rng
         sequences = {producer.producer_id: producer.next_sequence for producer in model.producers.values()}
         batches: list[bytearray] = []
@@ -233,7 +233,7 @@ class Session:
         return batches
 
     def _stage(self, topic: Topic, log: Log) -> list[bytes]:
-        """Stage some batches, and tell the model."""
+        """Stage some batches and record them in the model."""
         model = topic.model
         model.newest_epoch = max(model.newest_epoch, log.last_epoch, 0)
         staged: list[tuple[bytearray, int]] = []
@@ -266,7 +266,7 @@ class Session:
         topic.model.committed(batches)
 
     def replicate(self, topic: Topic) -> None:
-        """Append as a follower does: offsets and epochs are given, now and then of a new leader."""
+        """Append as a follower does, with assigned offsets and epochs, sometimes from a new leader."""
         log, model = self.writable_log(topic), topic.model
         model.newest_epoch = max(model.newest_epoch, log.last_epoch, 0) + self.rng.choice((0, 0, 1))
         batches = self._make(topic)
@@ -277,13 +277,13 @@ class Session:
             model.attempt(bytes(batch), offset)
             offset = read_header(batch).next_offset
         self.world.note(f"replicate {topic.name} {len(batches)} at {log.end_offset}")
-        # The last one is cut short, as fetched records may be: it does not count.
+        # The last batch is truncated, as it can be in a fetch response, and must be ignored.
         data = bytearray(b"".join([*batches, batches[0][: self.rng.randrange(len(batches[0]))]]))
         demand(log.append_follower(memoryview(data)) == offset - 1, f"{log}: did not take what it was given")
         model.committed([bytes(batch) for batch in batches])
 
     def append_on_sick_disk(self, topic: Topic) -> None:
-        """Commit while some operation fails; the log must be as before, and work again afterwards."""
+        """Commit while a disk operation fails. The log must stay unchanged and work again afterwards."""
         log, disk, rng = self.writable_log(topic), self.world.disk, self.rng
         batches = self._stage(topic, log)
         kind = rng.choice(("append", "append", "create", "truncate", "full"))
@@ -306,11 +306,11 @@ class Session:
         disk.capacity = capacity
         disk.clear_faults()
         self._revive(topic)
-        topic.model.rewind_producers()  # what was not written is sent again
+        topic.model.rewind_producers()  # unwritten batches are sent again
         topic.model.check_live(log)
 
     def _revive(self, topic: Topic) -> None:
-        """Reopen a log that went out of service; it must come back with all that was acknowledged."""
+        """Reopen a failed log, which must still have every acknowledged record."""
         log = self.log(topic)
         if log.failed:
             self.world.note(f"reopen {topic.name}")
@@ -322,7 +322,7 @@ class Session:
     # ---- durability
 
     def begin_flush(self, topic: Topic) -> None:
-        """Capture what a group of logs wants synced; the thread takes its time."""
+        """Capture the pending syncs of a group of logs. They complete later, as on the flusher's thread."""
         if self.works:
             return
         others = [other for other in self.world.topics.values() if self.rng.random() < 0.5]
@@ -347,7 +347,7 @@ class Session:
                 topic.model.check_bounds(work.log)
 
     def fail_sync(self, topic: Topic) -> None:
-        """Let fdatasync fail: nothing of it may ever be acknowledged, and the log must come back without it."""
+        """Fail an fdatasync. Its data must never be acknowledged, and the log must reopen without that data."""
         self.finish_flush()
         log, disk = self.log(topic), self.world.disk
         work = log.begin_sync()
@@ -369,7 +369,7 @@ class Session:
         marks = {(topic.name, 0): topic.model.acked_end for topic in self.world.topics.values()}
         self.manager.checkpoint(marks).write()
 
-    # ---- the rest of a log's life
+    # ---- other log operations
 
     def roll(self, topic: Topic) -> None:
         """Roll now, with a producer snapshot."""
@@ -377,7 +377,7 @@ class Session:
         self.log(topic).roll(self.world.clock.now_ms())
 
     def sweep(self) -> None:
-        """Retention by time and size, rolls by age."""
+        """Apply retention by time and size, and roll segments by age."""
         for topic in self.world.topics.values():
             topic.model.starting_at(topic.model.acked_end, done=False)
         high_watermarks = {self.log(topic): topic.model.acked_end for topic in self.world.topics.values()}
@@ -424,7 +424,7 @@ class Session:
     # ---- topics
 
     def create_topic(self) -> None:
-        """Create a topic, now and then under the name of one that was deleted."""
+        """Create a topic, sometimes with the name of a deleted one."""
         world = self.world
         if len(world.topics) >= TOPICS:
             return
@@ -438,7 +438,7 @@ class Session:
         self.open(topic)
 
     def delete_topic(self, topic: Topic) -> None:
-        """Delete a topic; once the store says so it is gone, whatever the disk says after a crash."""
+        """Delete a topic. Once the store has deleted it, it stays deleted whatever the disk holds after a crash."""
         self.world.note(f"delete {topic.name}")
         del self.world.topics[topic.name]
         self.world.written_ends.pop(topic.name, None)
@@ -465,7 +465,7 @@ def _stop_at(step: int) -> Callable[[int, str, str], None]:
 
 
 def run_seed(seed: int, *, sessions: int = SESSIONS, operations: int = OPERATIONS) -> World:
-    """Run one seed; raises Violation with the seed and what happened."""
+    """Run one seed. Raises Violation with the seed and the steps."""
     world = World(random.Random(seed))
     try:
         for _ in range(sessions):
@@ -482,7 +482,7 @@ def run_seed(seed: int, *, sessions: int = SESSIONS, operations: int = OPERATION
 
 
 def _run_session(world: World, operations: int) -> None:
-    """Let one process live and end it."""
+    """Run one process until it stops or crashes."""
     rng, disk = world.rng, world.disk
     disk.capacity = DEFAULT_CAPACITY_BYTES
     dies_early = rng.random() < 0.8
@@ -496,7 +496,7 @@ def _run_session(world: World, operations: int) -> None:
             session.stop()
     except PowerLoss as loss:
         world.note(f"power fails {loss}")
-    # Not after a failed sync: nobody can tell from the page cache what it lost.
+    # Skip this after a failed sync, because the page cache does not reveal which data was lost.
     if rng.random() < 0.3 and not world.pages_dropped:
         world.note("killed")
         world.disk = disk.kill()

@@ -23,7 +23,7 @@ FOLDERS = (Path("/usr/share"), Path("/usr/lib"), Path(sysconfig.get_paths()["pur
 
 
 def digest(key: bytes, value: bytes) -> bytes:
-    """Return what stands for a record."""
+    """Return the digest of a record."""
     found = hashlib.blake2b(b"%d " % len(key) + key, digest_size=DIGEST_BYTES)
     found.update(value)
     return found.digest()
@@ -49,7 +49,7 @@ class Digests:
 
 
 class Source:
-    """Iterates over (key, value) without end, from the beginning again where there is nothing new. Raises OSError."""
+    """Yields (key, value) endlessly, and restarts when the files are exhausted. Raises OSError."""
 
     def __init__(self, folders: Sequence[Path] = FOLDERS, *, packages: bool = True) -> None:
         self._folders = folders

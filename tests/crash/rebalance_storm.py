@@ -51,7 +51,7 @@ SECONDS_PER_DEATH = 20.0
 
 @dataclass(frozen=True, slots=True)
 class StormPlan:
-    """What a run does."""
+    """The parameters of a run."""
 
     minutes: float = 10.0
     consumers: int = 200
@@ -67,18 +67,18 @@ class StormPlan:
 
     @property
     def partitions(self) -> int:
-        """Of each topic: a little more in all than a group has members."""
+        """The partitions per topic. The total is slightly above the number of members in a group."""
         return max(2, round(1.25 * self.consumers / self.groups / TOPICS))
 
     def slots(self) -> tuple[list[Slot], list[Slot]]:
-        """Return places for librdkafka's consumers and for aiokafka's (every fifth of a group with `range`)."""
+        """Return the slots for librdkafka and for aiokafka, which gets every fifth member of a `range` group."""
         native: list[Slot] = []
         pure: list[Slot] = []
         for index in range(self.consumers):
             group, number = index % self.groups, index // self.groups
             cooperative = group % 2 == 1
             pythonic = not cooperative and number % 5 == 4
-            # aiokafka does not know the error that tells a static member that it is fenced.
+            # aiokafka does not handle the error that fences a static member.
             static = group % 4 >= 2 and number % 3 == 0 and not pythonic
             name = f"storm-{group}/{number}"
             slot = Slot(
@@ -88,14 +88,14 @@ class StormPlan:
                 f"static-{group}-{number}" if static else None,
             )
             (pure if pythonic else native).append(slot)
-        # A process that dies should take members of every group along, and no group as a whole.
+        # A killed process should remove some members of every group, but never a whole group.
         random.Random(self.seed).shuffle(native)
         return native, pure
 
 
 @dataclass(slots=True)
 class StormOutcome:
-    """What a run found."""
+    """The results of a run."""
 
     plan: StormPlan
     verdict: StormVerdict = field(default_factory=StormVerdict)
@@ -114,7 +114,7 @@ class StormOutcome:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing was found."""
+        """Whether the run found no violation."""
         return self.verdict.ok and not self.findings
 
     def __str__(self) -> str:
@@ -168,7 +168,7 @@ class StormOutcome:
 
 
 class Worker:
-    """One worker process after the other for the same slots."""
+    """Runs successive worker processes for the same slots."""
 
     def __init__(self, folder: Path, name: str, spec: WorkerSpec) -> None:
         self._folder = folder
@@ -208,16 +208,16 @@ class Worker:
             try:
                 self.process.stdin.write(command.encode() + b"\n")
             except BrokenPipeError:
-                return  # it ended; `ended` tells how
+                return  # the process has exited, and `ended` returns its status
 
     def kill(self) -> None:
-        """Let all members of the process die: their sockets close, nobody leaves its group."""
+        """Kill the process, so that its members disconnect without leaving their groups."""
         assert self.process is not None
         self.process.send_signal(signal.SIGKILL)
         self.ended(PATIENCE_S)
 
     def ended(self, timeout_s: float) -> int | None:
-        """Wait for the process; return its status, None if it still runs."""
+        """Wait for the process. Return its exit status, or None if it is still running."""
         process = self.process
         if process is None:
             return 0
@@ -232,7 +232,7 @@ class Worker:
         return status
 
     def said(self) -> str:
-        """Return the end of what it wrote to its standard error."""
+        """Return the last lines of the process's standard error."""
         return (self._folder / f"{self._name}.log").read_text(errors="replace")[-2000:]
 
 
@@ -274,7 +274,7 @@ class Storm:
         return workers
 
     def run(self) -> None:
-        """Do everything; the outcome holds the result."""
+        """Run the storm and fill in the outcome."""
         started = time.monotonic()
         self._producer.start()
         for worker in self._workers:
@@ -351,7 +351,7 @@ class Storm:
         }
 
     def _settle(self) -> None:
-        """Nobody leaves or dies any more: everything is read and committed, every group becomes stable."""
+        """Stop the churn, and wait until all records are read and committed and every group is stable."""
         for worker in self._workers:
             if worker.process is None:
                 worker.start(start_within_s=0)
@@ -379,7 +379,7 @@ class Storm:
         self.outcome.findings += unsettled
 
     def _not_whole(self) -> list[str]:
-        """Return which groups are not stable with all consumers, or do not own every partition once."""
+        """Return the groups that are not stable with all members, or that do not assign every partition once."""
         members = dict.fromkeys(self._plan.group_ids, 0)
         for slot in (slot for slots in self._plan.slots() for slot in slots):
             members[slot.group] += 1
@@ -391,7 +391,7 @@ class Storm:
         return [f"{group}: {fault}" for group, fault in faults.items() if fault]
 
     def _part(self) -> None:
-        """Everybody leaves; static members are missed when their sessions end."""
+        """Make all members leave. Static members are removed when their sessions expire."""
         for worker in self._workers:
             worker.tell("finish")
         deadline = time.monotonic() + PATIENCE_S
@@ -428,7 +428,7 @@ class Storm:
 
 
 def run(plan: StormPlan, folder: Path) -> StormOutcome:
-    """Run one plan in an empty folder."""
+    """Run one plan in an empty directory."""
     with DevCluster(folder / "cluster", internal_partitions=None) as cluster:
         storm = Storm(plan, cluster, folder)
         storm.run()

@@ -34,7 +34,7 @@ class StoredBatch(NamedTuple):
 
 @dataclass(slots=True)
 class ReplicaLog:
-    """What one replica holds of one partition."""
+    """One replica's log of one partition."""
 
     batches: list[StoredBatch] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
@@ -47,7 +47,7 @@ class ReplicaLog:
 
 @dataclass(slots=True)
 class Comparison:
-    """Counts, and what contradicts."""
+    """The counts and the violations of a comparison."""
 
     partitions: int = 0
     batches: int = 0
@@ -55,7 +55,7 @@ class Comparison:
 
 
 def read_batches(data: bytes, name: str, log: ReplicaLog) -> None:
-    """Append the batches of one segment's bytes to a replica's log, and what is wrong with them to its faults."""
+    """Append the batches of one segment to a replica's log, and record any defects in its faults."""
     position = 0
     view = memoryview(data)
     while position < len(data):
@@ -95,9 +95,9 @@ def read_replica(directory: Path) -> ReplicaLog:
 
 
 def compare(place: Place, logs: Mapping[int, ReplicaLog], high_watermark: int, compacted: bool) -> list[str]:
-    """Return how the replicas of one partition contradict each other below the high watermark.
+    """Return the differences between the replicas of one partition below the high watermark.
 
-    Where replicas compact by themselves only each log in itself is judged.
+    Compacted replicas are cleaned independently, so each of their logs is only checked on its own.
     """
     name = f"{place.topic}-{place.partition}"
     found = [f"broker {broker}, {fault}" for broker, log in sorted(logs.items()) for fault in log.faults]
@@ -145,7 +145,7 @@ def _show(batch: StoredBatch | None) -> str:
 def compare_all(
     data_dirs: Mapping[int, Path], replicas: Mapping[Place, Iterable[int]], compacted: frozenset[str]
 ) -> Comparison:
-    """Compare all partitions of stopped brokers; `replicas` says who must have what."""
+    """Compare all partitions of stopped brokers. `replicas` gives the brokers that must have each partition."""
     outcome = Comparison()
     watermarks: dict[Place, int] = defaultdict(int)
     for directory in data_dirs.values():

@@ -17,7 +17,7 @@ _REST_S = 1.0
 
 
 class Rereader:
-    """One consumer at a time in a thread of its own; every pass is a new consumer with nothing remembered."""
+    """Runs one consumer at a time in a thread. Every pass uses a new consumer."""
 
     def __init__(self, bootstrap: str, topic: str, partitions: int, seed: str) -> None:
         self.seen = SeenRecords()
@@ -35,12 +35,12 @@ class Rereader:
         self._thread.start()
 
     def finish(self) -> None:
-        """End the pass that runs now."""
+        """Stop the current pass."""
         self._stop.set()
         self._thread.join()
 
     def abandon(self) -> None:
-        """Let the pass end soon, without waiting for it."""
+        """Signal the current pass to stop, without waiting for it."""
         self._stop.set()
 
     def _run(self) -> None:
@@ -79,7 +79,7 @@ class Rereader:
             consumer.close()
 
     def _start(self) -> int:
-        """Return where a pass begins in a partition; after the first passes it knows how much there is."""
+        """Return the start offset of a pass. After the first passes, the size of the partition is known."""
         known = self.seen.reads // max(1, self.passes) if self.passes else 0
         if known < WHOLE_PASS_RECORDS:
             return OFFSET_BEGINNING
@@ -95,7 +95,7 @@ class Rereader:
             at_end.add(partition)
         elif error.code() in LOST_PLACE:
             self._note(error)
-            at_end.add(partition)  # see `Load._go_back`; the next pass begins anew
+            at_end.add(partition)  # see `Load._go_back`; the next pass starts again
         else:
             self._note(error)
 

@@ -60,7 +60,7 @@ _MANY = 20
 
 @dataclass(slots=True)
 class Outcome:
-    """What was found; `written` records, `ends` and `gaps` by partition."""
+    """The results of a run. `written`, `ends` and `gaps` are per partition."""
 
     written: dict[int, int] = field(default_factory=dict)
     written_bytes: int = 0
@@ -87,7 +87,7 @@ class Outcome:
 
 
 class Expected:
-    """What is to be read: the records that were written first, and those that came behind the restored end."""
+    """The expected records: those written before the loss, and those written after the restored end offset."""
 
     def __init__(self, first: Sequence[Digests], ends: Mapping[int, int]) -> None:
         self._first = first
@@ -96,7 +96,7 @@ class Expected:
 
     @property
     def ends(self) -> dict[int, int]:
-        """Where each partition ends."""
+        """The end offset of each partition."""
         return {number: end + len(self._behind[number]) for number, end in self._ends.items()}
 
     def more(self) -> Iterator[tuple[int, bytes]]:
@@ -136,7 +136,7 @@ def committed(bootstrap: str, group: str) -> dict[int, int]:
 
 
 async def in_bucket(bucket: Path, groups: Sequence[str], enough: Mapping[int, int]) -> UUID:
-    """Wait until each partition is in the bucket as far as `enough` says, and the groups' offsets; return the cluster's id.
+    """Wait until the bucket has the groups' offsets and each partition satisfies `enough`, and return the cluster id.
 
     Raises TimeoutError.
     """
@@ -209,10 +209,10 @@ def compare(bootstrap: str, expected: Expected, findings: list[str]) -> None:
 
 
 def _bounds(consumer: Consumer, number: int, deadline: float) -> tuple[int, int]:
-    """Return the first offset and the end of a partition, as soon as it has a leader that serves.
+    """Return the start and end offsets of a partition, as soon as its leader serves requests.
 
-    `Consumer.get_watermark_offsets` would not do: where one of its two requests is told to try again, it may return the end
-    as the first offset.
+    `Consumer.get_watermark_offsets` is unsuitable. If one of its two requests gets a retriable error, it may return the end
+    offset as the start offset.
     """
     bounds = []
     for special in (OFFSET_BEGINNING, OFFSET_END):
@@ -245,7 +245,7 @@ def _compare(message: Message, expected: Expected, read: dict[int, int], finding
 
 
 def go_on(bootstrap: str, expected: Expected, findings: list[str]) -> None:
-    """Write more records, which must come right behind what is restored."""
+    """Write more records, which must directly follow the restored ones."""
     landed: dict[int, list[int]] = {number: [] for number in expected.ends}
     before = expected.ends
 
@@ -268,7 +268,7 @@ def go_on(bootstrap: str, expected: Expected, findings: list[str]) -> None:
 
 
 def run(work: Path, *, mb: int) -> Outcome:
-    """Write, lose everything, restore, compare, go on."""
+    """Write records, lose the cluster, restore it, compare, and write again."""
     bucket, before, after = work / "bucket", work / "before", work / "after"
     outcome = Outcome()
     findings = outcome.findings
@@ -297,7 +297,7 @@ def run(work: Path, *, mb: int) -> Outcome:
         go_on(cluster.bootstrap, expected, findings)
         compare(cluster.bootstrap, expected, findings)
         commit(cluster.bootstrap, {HALFWAY: dict.fromkeys(halfway, 7)})
-    # What was restored is the cluster's own by now: it survives a start like any other.
+    # The restored data now belongs to the new cluster, and must survive a restart.
     with DevCluster(after, brokers=3, options=options) as cluster:
         compare(cluster.bootstrap, expected, findings)
         if (found := committed(cluster.bootstrap, HALFWAY)) != dict.fromkeys(halfway, 7):

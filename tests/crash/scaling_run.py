@@ -39,7 +39,7 @@ AWAY_S = 6.0
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """From here to `brokers`; the fault is done when partitions have begun to move."""
+    """A change to `brokers` brokers. The fault is injected once partitions have begun to move."""
 
     brokers: int
     fault: str = ""
@@ -50,7 +50,7 @@ STEPS = (Step(5), Step(3, "kill leader"), Step(2, "bucket away"), Step(3, "kill 
 
 @dataclass(frozen=True, slots=True)
 class ScalingPlan:
-    """What a run does. Topics have two replicas, so that two brokers are enough."""
+    """The parameters of a run. Topics have two replicas, so that two brokers are enough."""
 
     first: int = 3
     steps: tuple[Step, ...] = STEPS
@@ -58,12 +58,12 @@ class ScalingPlan:
 
     @property
     def most(self) -> int:
-        """The most brokers that there are at any time."""
+        """The largest number of brokers during the run."""
         return max(self.first, *(step.brokers for step in self.steps))
 
 
 class Bucket:
-    """A directory bucket behind a link, which can lead nowhere for a while."""
+    """A directory bucket that is reached through a symbolic link, which a fault can break."""
 
     def __init__(self, folder: Path) -> None:
         self.link = folder / "bucket"
@@ -73,7 +73,7 @@ class Bucket:
 
     @contextmanager
     def away(self) -> Iterator[None]:
-        """Keep everybody from the bucket within the block."""
+        """Make the bucket unavailable during the block."""
         self._lead_to("nowhere")
         try:
             yield
@@ -93,7 +93,7 @@ def run(
     options: tuple[str, ...] = (),
     say: Callable[[str], None] = lambda _: None,
 ) -> NemesisOutcome:
-    """Run one plan in a folder that is new."""
+    """Run one plan in a new directory."""
     outcome = NemesisOutcome(plan.load.seed)
     started = time.monotonic()
     bucket = Bucket(folder)
@@ -121,7 +121,7 @@ def run(
             else:
                 load.finish()
                 load.judge(outcome)
-                # Nobody writes any more: now every replica must get everything.
+                # Writes have stopped, so every replica must now catch up.
                 outcome.findings += wait_until_well(cluster.store_file, before, WELL_S)
         finally:
             load.abandon()
@@ -150,7 +150,7 @@ def take(
     plan: ScalingPlan,
     say: Callable[[str], None],
 ) -> list[str]:
-    """Take one step; return what is wrong."""
+    """Perform one step and return the violations."""
     begun = time.monotonic()
     command = _scale(cluster, step.brokers)
     try:
@@ -160,7 +160,7 @@ def take(
             kill_leader(Site(cluster, TOPIC), random.Random(plan.load.seed))
         elif step.fault == "kill controller":
             cluster.kill_supervisor()
-            command.communicate()  # it says that `strandline dev` has ended
+            command.communicate()  # the command reports that `strandline dev` has exited
             cluster.start()
             command = _scale(cluster, step.brokers)
         elif step.fault:
@@ -213,7 +213,8 @@ def _moves(cluster: NemesisCluster, command: subprocess.Popen[str]) -> bool:
 
 def main() -> None:
     """Run from the command line."""
-    logging.basicConfig(level=logging.CRITICAL)  # clients say what they cannot reach; it is in the counts
+    # clients log every connection failure, and the counts already include those
+    logging.basicConfig(level=logging.CRITICAL)
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--rounds", type=int, default=1, help="times that all steps are taken")

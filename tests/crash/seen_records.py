@@ -16,7 +16,7 @@ from tests.crash.history import EXAMPLES_KEPT, Key, Read
 
 @dataclass(slots=True)
 class SeenRecords:
-    """Safe between threads. `findings` are contradictions, the first of each kind only."""
+    """The records that consumers have seen. It is thread-safe, and `findings` has the first violation of each kind."""
 
     findings: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
@@ -29,7 +29,7 @@ class SeenRecords:
         return ReadPass(self, reader)
 
     def take(self, reader: str, read: Read) -> None:
-        """Take one record of a pass."""
+        """Check one record of a pass."""
         with self._lock:
             self.reads += 1
             place = (read.partition, read.offset)
@@ -41,7 +41,7 @@ class SeenRecords:
                 self._found("two values at one offset", f"{reader}: {place} holds {read.key}, it was {known}")
 
     def found(self, rule: str, example: str) -> None:
-        """Count a contradiction."""
+        """Record a violation."""
         with self._lock:
             self._found(rule, example)
 
@@ -51,7 +51,7 @@ class SeenRecords:
             self.findings.append(f"{rule}: {example}")
 
     def check(self, final: Iterable[Read]) -> None:
-        """Compare all that was ever seen with what the log holds in the end."""
+        """Compare every record that was seen with the final log."""
         left = dict(self._values)
         for read in final:
             seen = left.pop((read.partition, read.offset), read.key)
@@ -62,7 +62,7 @@ class SeenRecords:
 
 
 class ReadPass:
-    """One walk of one reader, through any number of partitions."""
+    """One scan by one consumer, of any number of partitions."""
 
     def __init__(self, seen: SeenRecords, reader: str) -> None:
         self._seen = seen
@@ -70,7 +70,7 @@ class ReadPass:
         self._next: dict[int, int] = {}
 
     def take(self, read: Read) -> None:
-        """Take the next record that the reader got."""
+        """Check the next record that the consumer received."""
         expected = self._next.get(read.partition, read.offset)
         if read.offset != expected:
             rule = "poll went back" if read.offset < expected else "poll skipped"

@@ -28,7 +28,7 @@ from tests.crash.storm_worker import (
 
 
 class AiokafkaMember(ConsumerRebalanceListener):  # type: ignore[misc] # aiokafka has no types
-    """One life of a consumer."""
+    """One aiokafka consumer, from joining its group to leaving it."""
 
     def __init__(self, spec: WorkerSpec, slot: Slot, journal: Journal) -> None:
         self._slot = slot
@@ -56,7 +56,7 @@ class AiokafkaMember(ConsumerRebalanceListener):  # type: ignore[misc] # aiokafk
         self._consumer.subscribe(spec.topics, listener=self)
 
     async def live(self, life: Life) -> None:
-        """Read and commit until life is over, then leave."""
+        """Read and commit until the member's lifetime is over, then leave."""
         while life.goes_on:
             try:
                 await self._consumer.start()
@@ -83,7 +83,7 @@ class AiokafkaMember(ConsumerRebalanceListener):  # type: ignore[misc] # aiokafk
     async def _stop(self) -> None:
         """Leave the group.
 
-        aiokafka leaves, then cancels its fetches and awaits them: one that has not begun ends that with CancelledError,
+        After leaving, aiokafka cancels and awaits its fetches. A fetch that has not started then raises CancelledError
         before the connections are closed.
         """
         task = asyncio.current_task()
@@ -116,7 +116,7 @@ class AiokafkaMember(ConsumerRebalanceListener):  # type: ignore[misc] # aiokafk
         self._progress.end_commit(commit_id, wanted, errors)
 
     async def on_partitions_revoked(self, revoked: list[TopicPartition]) -> None:
-        """Commit what was read, and forget it."""
+        """Commit the consumed offsets and forget them."""
         places = [Place(partition.topic, partition.partition) for partition in revoked]
         if places:
             await self._commit()
@@ -124,7 +124,7 @@ class AiokafkaMember(ConsumerRebalanceListener):  # type: ignore[misc] # aiokafk
             self._progress.revoked(places)
 
     async def on_partitions_assigned(self, assigned: list[TopicPartition]) -> None:
-        """Take note of the partitions of this generation."""
+        """Record the partitions of this generation."""
         places = [Place(partition.topic, partition.partition) for partition in assigned]
         coordinator = self._consumer._coordinator
         self._owned.update(places)

@@ -51,7 +51,7 @@ class Commit(NamedTuple):
 
 
 class OffsetRead(NamedTuple):
-    """A committed offset that was read between `start` and `end`; `NO_OFFSET`: there was none."""
+    """A committed offset that was read between `start` and `end`. It is `NO_OFFSET` if the group had none."""
 
     offset: int
     start: float
@@ -60,7 +60,7 @@ class OffsetRead(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """`count` records from `offset` on, their numbers rising by one of the partition's records each."""
+    """`count` consecutive records of one partition, starting at `offset`."""
 
     at: float
     offset: int
@@ -69,7 +69,7 @@ class Delivery(NamedTuple):
 
 @dataclass(slots=True)
 class StormHistory:
-    """All observations. Records have numbers that rise over all partitions and are never given twice."""
+    """All observations. Record numbers are unique and increase across all partitions."""
 
     groups: list[str] = field(default_factory=list)
     acks: dict[int, tuple[Place, int, float]] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class StormHistory:
 
 @dataclass(slots=True)
 class StormVerdict:
-    """Counts, and per rule how often it was broken, with the first examples."""
+    """The totals, the number of violations of each rule, and the first examples."""
 
     delivered: int = 0
     duplicates: int = 0
@@ -104,11 +104,11 @@ class StormVerdict:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing contradicts the rules."""
+        """Whether no rule was violated."""
         return not self.counts
 
     def found(self, rule: str, example: str) -> None:
-        """Count a contradiction."""
+        """Record a violation."""
         self.counts[rule] += 1
         if self.counts[rule] <= EXAMPLES_KEPT:
             self.examples.append(f"{rule}: {example}")

@@ -39,7 +39,7 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def patiently(ask: Callable[[], T]) -> T:
-    """Repeat a question while the broker is down or starting. Raises KafkaException after a minute."""
+    """Retry a query while the broker is down or starting. Raises KafkaException after a minute."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -114,7 +114,7 @@ class GroupView:
     """By all members; a partition with two owners is there twice."""
 
     def fault(self, members: int, places: Collection[Place]) -> str:
-        """Return why it is not stable with so many members that own every place once; or nothing."""
+        """Return why the group is not stable with the given size and one owner per partition, or nothing if it is."""
         if self.state != "Stable" or self.members != members:
             return f"{self.state} with {self.members} members, not stable with {members}"
         owners = Counter(self.owned)
@@ -125,9 +125,9 @@ class GroupView:
 
 
 class GroupWatch:
-    """Looks at all groups now and then, and remembers how long each was not settled at a stretch.
+    """Polls all groups and records the longest time for which each was unstable.
 
-    Asks with kafka-python: librdkafka's admin client may abort the process when its coordinator goes away.
+    It uses kafka-python, because librdkafka's admin client may abort the process when a coordinator disappears.
     """
 
     def __init__(self, bootstrap: str, groups: list[str]) -> None:
@@ -137,8 +137,8 @@ class GroupWatch:
         self.longest_unsettled_s: dict[str, float] = dict.fromkeys(groups, 0.0)
 
     def look(self) -> dict[str, GroupView]:
-        """Describe all groups; nothing if the broker does not answer now."""
-        # Here, because its import warns of its own use of the standard library.
+        """Describe all groups. The result is empty if the broker does not respond."""
+        # Imported here, because kafka-python emits a deprecation warning on import.
         from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
         from kafka.errors import KafkaError as KafkaPythonError  # type: ignore[import-untyped]
 
@@ -169,13 +169,13 @@ class GroupWatch:
 
 @dataclass(slots=True)
 class BrokerMeter:
-    """CPU and memory of all processes that were the broker; sampled, so a little is missing of each killed one."""
+    """Samples the CPU time and memory of the broker across restarts. The usage just before each kill is missed."""
 
     cpu_s: dict[int, float] = field(default_factory=dict)
     peak_rss_bytes: int = 0
 
     def sample(self, pid: int | None) -> None:
-        """Look at the broker as it is now."""
+        """Take one sample of the current broker process."""
         try:
             stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
             status = Path(f"/proc/{pid}/status").read_text()
@@ -215,7 +215,7 @@ class StormProducer:
         self._thread.start()
 
     def abandon(self) -> None:
-        """Produce no more, without waiting for anything."""
+        """Stop producing, without waiting for acknowledgements."""
         self._stop.set()
 
     def stop(self) -> None:
@@ -259,6 +259,6 @@ class StormProducer:
         assert topic is not None
         assert partition is not None
         assert value is not None
-        if offset is None:  # the client only concluded it: see `history.UNKNOWN_OFFSET`
+        if offset is None:  # the client inferred the acknowledgement; see `history.UNKNOWN_OFFSET`
             return
         self.acks[int(value.split(b" ", 1)[0])] = (Place(topic, partition), offset, time.monotonic())

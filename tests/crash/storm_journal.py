@@ -31,7 +31,7 @@ IN_FLIGHT_S = 10.0
 
 
 class Journal:
-    """Writes lines; safe between threads."""
+    """A thread-safe writer of journal lines."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
@@ -44,7 +44,7 @@ class Journal:
 
 @dataclass(slots=True)
 class StormCounts:
-    """What members did."""
+    """Counts of the members' actions."""
 
     joins: int = 0
     leaves: int = 0
@@ -59,7 +59,7 @@ class StormCounts:
 
 @dataclass(slots=True)
 class _Member:
-    """One life of a consumer while its journal is read."""
+    """The state of one member while its journal is read."""
 
     group: str
     assigned_at: dict[Place, float] = field(default_factory=dict)
@@ -82,10 +82,10 @@ class JournalReader:
         self._members: dict[str, _Member] = {}
 
     def read(self, path: Path, *, ended_at: float) -> None:
-        """Take one journal, whose process ended at `ended_at`; members that are left in it died with it."""
+        """Read the journal of a process that exited at `ended_at`. Its remaining members died at that time."""
         self._members = {}
         lines = path.read_bytes().split(b"\n")
-        for line in lines[:-1]:  # after the last newline: nothing, or what a kill cut short
+        for line in lines[:-1]:  # the text after the last newline is empty or was truncated by a kill
             event, at, consumer, *fields = json.loads(line)
             getattr(self, f"_{event}")(at, consumer, *fields)
         for consumer, member in self._members.items():

@@ -33,7 +33,7 @@ LIBRDKAFKA, AIOKAFKA = "librdkafka", "aiokafka"
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """A place for one consumer at a time; with `instance_id` it is a static member. Name: GROUP/NUMBER."""
+    """A slot for one consumer at a time, named GROUP/NUMBER. With `instance_id`, the consumer is a static member."""
 
     name: str
     group: str
@@ -43,7 +43,7 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class WorkerSpec:
-    """What one process runs."""
+    """The configuration of one worker process."""
 
     bootstrap: str
     client: str
@@ -67,14 +67,14 @@ class WorkerSpec:
 
 
 class Control:
-    """What the storm wants of this process."""
+    """The commands that this process has received from the storm."""
 
     def __init__(self) -> None:
         self.calm = threading.Event()
         self.finish = threading.Event()
 
     def follow(self) -> None:
-        """Obey standard input until it ends; then nobody is left to report to."""
+        """Read commands from standard input until it closes, which means that the storm has exited."""
         for line in sys.stdin:
             self.calm.set()
             if line.strip() == "finish":
@@ -83,7 +83,7 @@ class Control:
 
 
 class Life:
-    """When a member lives and when it pauses; told by the storm's seed."""
+    """Alternates a member between active periods and pauses, which are drawn from the storm's seed."""
 
     def __init__(self, spec: WorkerSpec, slot: Slot, control: Control) -> None:
         self._rng = random.Random(f"{spec.seed}/{slot.name}")
@@ -94,12 +94,12 @@ class Life:
 
     @property
     def paused(self) -> bool:
-        """Whether to wait before the next life."""
+        """Whether the member must wait before it joins again."""
         waits = time.monotonic() < self._resumes_at and not self._control.calm.is_set()
         return waits and not self._control.finish.is_set()
 
     def begin(self) -> None:
-        """Begin a life of random length."""
+        """Begin an active period of random length."""
         self._ends_at = time.monotonic() + 2 + self._rng.expovariate(1 / self._spec.mean_life_s)
 
     @property
@@ -115,7 +115,7 @@ class Life:
 
 
 class Progress:
-    """Where one member stands; writes down deliveries before they can be committed."""
+    """The positions of one member. Deliveries are written to the journal before they can be committed."""
 
     def __init__(self, journal: Journal, name: str) -> None:
         self._journal = journal
@@ -125,18 +125,18 @@ class Progress:
         self._commits = 0
 
     def assigned(self, generation: int, places: list[Place]) -> None:
-        """Take note of new partitions."""
+        """Record assigned partitions."""
         self._journal.write("assigned", self._name, generation, places)
 
     def revoked(self, places: list[Place]) -> None:
-        """Take note of partitions that are gone."""
+        """Record revoked partitions."""
         self._journal.write("revoked", self._name, places)
         for place in places:
             self._positions.pop(place, None)
             self._committed.pop(place, None)
 
     def delivered(self, records: list[tuple[Place, int, int]]) -> None:
-        """Take records: (place, offset, number)."""
+        """Record deliveries, given as (partition, offset, number)."""
         runs: list[tuple[Place, int, list[int]]] = []
         for place, offset, number in records:
             if runs and runs[-1][0] == place and runs[-1][1] + len(runs[-1][2]) == offset:
@@ -147,7 +147,7 @@ class Progress:
         self._journal.write("delivered", self._name, [[*place, *rest] for place, *rest in runs])
 
     def begin_commit(self, among: list[Place] | None = None) -> tuple[int, dict[Place, int]]:
-        """Return what there is to commit, which is written down already, and the commit's id."""
+        """Write the offsets to commit to the journal, and return them with the commit's id."""
         wanted = {
             place: position
             for place, position in self._positions.items()
@@ -160,20 +160,20 @@ class Progress:
         return self._commits, wanted
 
     def end_commit(self, commit_id: int, wanted: dict[Place, int], errors: dict[Place, str]) -> None:
-        """Take note of the outcome; a place without an entry was acknowledged."""
+        """Record the outcome of a commit. A partition without an entry was acknowledged."""
         results = [[*place, errors.get(place, "")] for place in wanted]
         self._journal.write("committed", self._name, commit_id, results)
         self._committed.update({place: at for place, at in wanted.items() if not errors.get(place)})
 
 
 def number_of(value: bytes | None, place: Place) -> int:
-    """Return the number in a record's value; -1 if the value was not made for `place`."""
+    """Return the number in a record's value, or -1 if the value does not belong to `place`."""
     number, _, rest = (value or b"").partition(b" ")
     return int(number) if rest.rstrip(b".") == f"{place.topic} {place.partition}".encode() else -1
 
 
 class LibrdkafkaMember:
-    """One life of a confluent-kafka consumer, in its thread."""
+    """One confluent-kafka consumer in its own thread, from joining its group to leaving it."""
 
     def __init__(self, spec: WorkerSpec, slot: Slot, journal: Journal) -> None:
         self._name = slot.name
@@ -209,7 +209,7 @@ class LibrdkafkaMember:
         )
 
     def live(self, life: Life) -> None:
-        """Read and commit until life is over, or nothing can be done any more; then leave."""
+        """Read and commit until the member's lifetime is over or it cannot continue, then leave."""
         commit_at = time.monotonic() + COMMIT_EVERY_S
         while life.goes_on and not self._over:
             self._take(self._consumer.consume(200, timeout=1.0))
@@ -319,7 +319,7 @@ def main() -> None:
         asyncio.run(run_tasks(spec, journal, control))
     else:
         _run_threads(spec, journal, control)
-    # Consumers' background threads have nothing left to do.
+    # Exit without waiting for the consumers' background threads.
     os._exit(0)
 
 

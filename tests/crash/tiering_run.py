@@ -55,7 +55,7 @@ _START_S = 60.0
 
 @dataclass(slots=True)
 class Outcome:
-    """What was measured; bytes (of keys and values, unless they are the disk's or the bucket's) and seconds."""
+    """The measurements of a run. Byte counts cover keys and values, except those for the disk and the bucket."""
 
     records: int = 0
     written_bytes: int = 0
@@ -98,7 +98,7 @@ def _rate(size: int, seconds: float) -> str:
 
 
 class DiskWatch:
-    """Measures the topic's bytes on each broker's disk, five times a second, from its making to `close`."""
+    """Samples the topic's size on each broker's disk five times a second, until `close`."""
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
@@ -126,14 +126,14 @@ class DiskWatch:
 
 def _size(file: Path) -> int:
     try:
-        # What is allocated ahead counts as well.
+        # Preallocated blocks count too.
         return file.stat().st_blocks * 512
     except FileNotFoundError:
         return 0
 
 
 def create_topic(bootstrap: str, partitions: int, segment_bytes: int, local_bytes: int) -> None:
-    """Create the topic, whose records stay for ever, and on the brokers' disks only for a while."""
+    """Create the topic with unlimited total retention and short local retention."""
     config = {
         "segment.bytes": str(segment_bytes),
         "local.retention.bytes": str(local_bytes),
@@ -145,9 +145,9 @@ def create_topic(bootstrap: str, partitions: int, segment_bytes: int, local_byte
 
 
 def write(bootstrap: str, partitions: int, size_bytes: int, outcome: Outcome) -> list[Digests]:
-    """Write records in turns to the partitions; return what they hold. Raises RuntimeError for one that was not taken.
+    """Write records round-robin and return each partition's contents. Raises RuntimeError if a record is rejected.
 
-    The timestamp of a record is FIRST_MS and its offset.
+    A record's timestamp is FIRST_MS plus its offset.
     """
     failed: list[str] = []
 
@@ -237,7 +237,7 @@ def read(bootstrap: str, written: Sequence[Digests], local_starts: Sequence[int]
 
 
 def look_up(bootstrap: str, written: Sequence[Digests], local_starts: Sequence[int]) -> Iterator[str]:
-    """Look records up by their time, all but one of them in the bucket; yield what is wrong."""
+    """Look up records by timestamp, all but one in the bucket, and yield the violations."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "look-up"})
     try:
         for share in (0.0, 1 / 3, 1 / 2, 0.999, 1.0):
@@ -256,10 +256,10 @@ def look_up(bootstrap: str, written: Sequence[Digests], local_starts: Sequence[i
 
 
 class Brokers:
-    """What the brokers that run show on their HTTP ports."""
+    """Reads the HTTP endpoints of the running brokers."""
 
     def __init__(self, data_dir: Path) -> None:
-        """Wait until all of them serve HTTP: that comes a little after Kafka's port. Raises RuntimeError."""
+        """Wait until all brokers serve HTTP, which starts slightly after the Kafka port. Raises RuntimeError."""
         deadline = time.monotonic() + _START_S
         while True:
             self._addresses = asyncio.run(_http_addresses(data_dir))
@@ -314,7 +314,7 @@ async def _http_addresses(data_dir: Path) -> list[tuple[str, int]]:
 
 
 def run(arguments: argparse.Namespace, data_dir: Path) -> Outcome:
-    """Write, wait, start again, read, look up."""
+    """Write, wait for the uploads, restart, read, and look up timestamps."""
     partitions = arguments.partitions
     segment = (arguments.segment_mb or max(1, arguments.mb // _SEGMENTS)) * _MIB
     local = arguments.local_mb * _MIB if arguments.local_mb else 2 * segment
@@ -332,7 +332,7 @@ def run(arguments: argparse.Namespace, data_dir: Path) -> Outcome:
         written = write(cluster.bootstrap, partitions, arguments.mb * _MIB, outcome)
         ended = time.monotonic()
         outcome.write_s = ended - started
-        # A segment ends above its size by at most one produce request, and allocates ahead.
+        # A segment exceeds its size by at most one produce request, and is preallocated.
         outcome.disk_bound = partitions * (local + _OPEN_SEGMENTS * segment)
         outcome.disk_bound += int(_LAG_S * outcome.written_bytes / outcome.write_s)
         while watch.now() > steady and time.monotonic() < ended + _SETTLE_S:

@@ -26,7 +26,7 @@ from tests.crash.history import EXAMPLES_KEPT, Read
 
 @dataclass(slots=True)
 class Transaction:
-    """One transaction of a writer. Its records' keys are its `name` and their place in `partitions`."""
+    """One transaction of a writer. Each record's key is the transaction's `name` and its index in `partitions`."""
 
     name: str
     partitions: Sequence[int]
@@ -36,7 +36,7 @@ class Transaction:
 
 
 class Life(NamedTuple):
-    """A client's process: when its producer was ready, and the (beginning, end) of each commit that was confirmed."""
+    """One client process: when its producer was initialized, and the (start, end) times of each confirmed commit."""
 
     transactional_id: str
     name: str
@@ -55,7 +55,7 @@ class Scan(NamedTuple):
 
 @dataclass(slots=True)
 class TransactionHistory:
-    """All observations; `written` and `copied` are what both topics hold for `read_committed` in the end."""
+    """All observations. `written` and `copied` are the final `read_committed` contents of the two topics."""
 
     transactions: list[Transaction] = field(default_factory=list)
     lives: list[Life] = field(default_factory=list)
@@ -66,7 +66,7 @@ class TransactionHistory:
 
 @dataclass(slots=True)
 class TransactionVerdict:
-    """Counts, and per rule how often it was broken, with the first examples."""
+    """The totals, the number of violations of each rule, and the first examples."""
 
     confirmed: int = 0
     aborted: int = 0
@@ -78,11 +78,11 @@ class TransactionVerdict:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing contradicts the rules."""
+        """Whether no rule was violated."""
         return not self.counts
 
     def found(self, rule: str, example: str) -> None:
-        """Count a contradiction."""
+        """Record a violation."""
         self.counts[rule] += 1
         if self.counts[rule] <= EXAMPLES_KEPT:
             self.examples.append(f"{rule}: {example}")
@@ -170,7 +170,7 @@ def _check_copies(history: TransactionHistory, verdict: TransactionVerdict) -> N
 
 
 def check_scan(scan: Scan, written: list[Read], verdict: TransactionVerdict) -> None:
-    """Compare what a reader saw with what is there in the end."""
+    """Compare a consumer's scan with the final log."""
     offsets = [read.offset for read in written]
     expected = written[bisect_left(offsets, scan.start) : bisect_left(offsets, scan.end)]
     if list(scan.reads) == expected:

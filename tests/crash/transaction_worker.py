@@ -42,7 +42,7 @@ _ABORTED_SHARE = 0.15
 
 @dataclass(frozen=True, slots=True)
 class ClientSpec:
-    """What one process does. `name` is new for each process of a transactional id."""
+    """The configuration of one process. Each process of a transactional id has a new `name`."""
 
     bootstrap: str
     transactional_id: str
@@ -58,11 +58,11 @@ class ClientSpec:
 
 
 class AbortedError(Exception):
-    """The transaction could not go on and was aborted."""
+    """The transaction could not continue and was aborted."""
 
 
 class Client:
-    """A producer with a transactional id, and what both kinds of clients do with it."""
+    """A transactional producer, with the operations that writers and copiers share."""
 
     def __init__(self, spec: ClientSpec, control: Control) -> None:
         self.spec = spec
@@ -90,7 +90,7 @@ class Client:
         self.journal.write(event, self.spec.name, *fields)
 
     def retry(self, request: Callable[..., None], *arguments: object) -> None:
-        """Do a request until it is done. Raises KafkaException when trying again does not help."""
+        """Retry a request until it succeeds. Raises KafkaException if the error is not retriable."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -100,12 +100,12 @@ class Client:
                     raise
 
     def run(self, partitions: list[int], fill: Callable[[str], None]) -> None:
-        """Do one transaction, whose records `fill` sends. Raises AbortedError; KafkaException: the client is of no use."""
+        """Run one transaction, whose records `fill` sends. Raises AbortedError, or KafkaException after a fatal error."""
         try:
             self._run(partitions, fill)
         except KafkaException as error:
             if error.args[0].code() in (KafkaError._FATAL, KafkaError._STATE):
-                # These say only that something ended the producer in the background; `poll` raises what that was.
+                # These errors mean only that the producer failed in the background. `poll` raises the cause.
                 self.producer.poll(1.0)
             raise
 
@@ -208,7 +208,7 @@ def _copy(client: Client, consumer: Consumer, messages: list[Message]) -> None:
             try:
                 consumer.seek(place)
             except KafkaException:
-                continue  # another member has the partition now, and begins at the committed offset
+                continue  # another member now owns the partition and starts at the committed offset
 
 
 def main() -> None:
@@ -226,7 +226,7 @@ def main() -> None:
         name = cause.name() if isinstance(cause, KafkaError) else repr(error)
         journal.write("fatal", spec.name, name, str(error))
         status = 3
-    # The clients' background threads have nothing left to do.
+    # Exit without waiting for the clients' background threads.
     os._exit(status)
 
 

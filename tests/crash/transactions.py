@@ -60,7 +60,7 @@ _SETTLE_S = TIMEOUT_MS / 1000 + 50
 
 @dataclass(frozen=True, slots=True)
 class TransactionPlan:
-    """What a run does."""
+    """The parameters of a run."""
 
     minutes: float = 5.0
     seed: int = 0
@@ -77,7 +77,7 @@ class TransactionPlan:
 
 @dataclass(slots=True)
 class TransactionOutcome:
-    """What a run did and found."""
+    """The counts and the violations of a run."""
 
     plan: TransactionPlan
     verdict: TransactionVerdict = field(default_factory=TransactionVerdict)
@@ -92,7 +92,7 @@ class TransactionOutcome:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing was found."""
+        """Whether the run found no violation."""
         return self.verdict.ok and not self.findings
 
     def __str__(self) -> str:
@@ -116,7 +116,7 @@ def _shown(counts: Counter[str]) -> str:
 
 
 class Clients:
-    """The processes of all transactional ids, at most one of each that is not paused."""
+    """The client processes. Each transactional id has at most one process that is not paused."""
 
     def __init__(self, bootstrap: str, plan: TransactionPlan, folder: Path) -> None:
         self._bootstrap = bootstrap
@@ -129,7 +129,7 @@ class Clients:
         self.copiers = [f"copier-{number}" for number in range(plan.copiers)]
 
     def tend(self, names: Iterable[str]) -> None:
-        """Start those that do not run."""
+        """Start the clients that are not running."""
         for name in names:
             if name not in self.running or self.running[name].poll() is not None:
                 if name in self.running:
@@ -151,7 +151,7 @@ class Clients:
                     )
 
     def await_first_transactions(self) -> bool:
-        """Wait until each client has begun one: the first takes long where the coordinators' topic is made by it."""
+        """Wait until each client has begun a transaction. The first is slow if it has to create the internal topic."""
         deadline = time.monotonic() + STUCK_S
         while not all(map(self.has_begun, self.running)):
             if time.monotonic() > deadline:
@@ -160,7 +160,7 @@ class Clients:
         return True
 
     def has_begun(self, name: str) -> bool:
-        """Say whether the process of a transactional id has begun its first transaction."""
+        """Return whether the process of a transactional id has begun its first transaction."""
         journal = self._folder / f"{name}.{self._lives[name]}.jsonl"
         return journal.exists() and b"begin" in journal.read_bytes()
 
@@ -169,26 +169,26 @@ class Clients:
         return sum(path.read_bytes().count(b'["committed"') for path in self._folder.glob("writer-*.jsonl"))
 
     def replace(self, name: str) -> subprocess.Popen[bytes]:
-        """Start a successor beside a paused process, and return the latter."""
+        """Start a successor of a paused process, and return the paused process."""
         former = self.running.pop(name)
         self.replaced.append(former)
         self.tend([name])
         return former
 
     def finish(self, names: Iterable[str]) -> list[str]:
-        """Let clients end their transaction and leave; return those that did not in time, and are killed."""
+        """Let the clients finish their transactions and exit. Kill those that take too long, and return them."""
         processes = {name: self.running.pop(name) for name in names if name in self.running}
         for process in processes.values():
             assert process.stdin is not None
             try:
                 process.stdin.write(b"finish\n")
             except BrokenPipeError:
-                continue  # it has ended by itself
+                continue  # the process has already exited
         deadline = time.monotonic() + STUCK_S
         return [name for name, process in processes.items() if not _ends(process, deadline)]
 
     def discard(self) -> None:
-        """End all that are left."""
+        """Kill all remaining processes."""
         for process in (*self.running.values(), *self.replaced):
             _ends(process, 0)
         self.running.clear()
@@ -196,7 +196,7 @@ class Clients:
 
 
 def _ends(process: subprocess.Popen[bytes], deadline: float) -> bool:
-    """Wait for the end of a process until a moment of the monotonic clock, then kill it."""
+    """Wait for a process to exit, and kill it at the monotonic deadline."""
     try:
         process.wait(max(0, deadline - time.monotonic()))
         ended = True
@@ -215,7 +215,7 @@ def _listens(port: int) -> bool:
 
 
 class Faults:
-    """Draws faults from the seed and undoes them in time."""
+    """Draws faults from the seed and undoes each when it expires."""
 
     def __init__(
         self, cluster: Cluster, clients: Clients, plan: TransactionPlan, counts: Counter[str]
@@ -231,12 +231,12 @@ class Faults:
         self._later(self._hit_broker)
 
     def work(self) -> None:
-        """Do what is due."""
+        """Inject and undo the faults that are due."""
         while self._due and self._due[0][0] <= time.monotonic():
             heapq.heappop(self._due)[2]()
 
     def end(self) -> None:
-        """Let the paused go on, and start no new fault."""
+        """Resume all paused processes, and start no new fault."""
         for _, _, action in sorted(self._due):
             if action not in (self._hit_client, self._hit_broker):
                 action()
@@ -254,7 +254,7 @@ class Faults:
         if name not in clients.running or clients.running[name].poll() is not None:
             return
         if not clients.has_begun(name) and rng.random() < 0.8:
-            return  # a busy machine takes its time to start processes; most faults should hit transactions
+            return  # processes start slowly on a busy machine, and most faults should hit transactions
         self._counts[kind] += 1
         process = clients.running[name]
         if kind == "kill a client":
@@ -268,7 +268,8 @@ class Faults:
 
     def _hit_broker(self) -> None:
         if self._killed is not None and not _listens(self._cluster.port(self._killed)):
-            # A busy machine starts brokers more slowly than they are hit. Then two are always away, and nothing is tested.
+            # On a busy machine, brokers can restart more slowly than faults arrive. Two would then always be down, and
+            # nothing would be tested.
             self._later(self._hit_broker, 2 * self._gap_s)
             return
         self._killed = None
@@ -287,7 +288,7 @@ class Faults:
 
 
 class Readers:
-    """Threads that read with `read_committed` from random places, and watch the group's committed offsets."""
+    """Threads that read with `read_committed` from random offsets, and watch the group's committed offsets."""
 
     def __init__(self, bootstrap: str, plan: TransactionPlan) -> None:
         self.scans: list[Scan] = []
@@ -305,7 +306,7 @@ class Readers:
             thread.start()
 
     def finish(self) -> None:
-        """Let the threads end."""
+        """Stop the threads."""
         self._over.set()
         for thread in self._threads:
             thread.join()
@@ -342,7 +343,8 @@ class Readers:
                 except KafkaException:
                     continue  # no coordinator at this moment
                 for place in found:
-                    partition, offset = place.partition, max(0, place.offset)  # negative: there is none
+                    # a negative offset means that none is committed
+                    partition, offset = place.partition, max(0, place.offset)
                     if place.error is not None or offset >= highest.get(partition, 0):
                         highest[partition] = max(offset, highest.get(partition, 0))
                         lower_since.pop(partition, None)
@@ -374,7 +376,7 @@ def committed_reader(
 
 
 def read_of(message: Message) -> Read:
-    """Return what a message says."""
+    """Convert a message to a read of the history."""
     partition, offset = message.partition(), message.offset()
     assert partition is not None
     assert offset is not None
@@ -382,7 +384,7 @@ def read_of(message: Message) -> Read:
 
 
 def await_ends(bootstrap: str, topic: str, partitions: int) -> str:
-    """Wait until no transaction is open in a topic; return what is open when that takes too long."""
+    """Wait until no transaction is open in a topic. On a timeout, return those that are still open."""
     readers = [
         committed_reader(bootstrap),
         committed_reader(bootstrap, **{"isolation.level": "read_uncommitted"}),
@@ -424,14 +426,14 @@ def read_all(bootstrap: str, topic: str, partitions: int) -> list[Message]:
 
 
 class JournalReader:
-    """Turns the journals of ended clients into a history."""
+    """Builds a history from the journals of exited clients."""
 
     def __init__(self, history: TransactionHistory, outcome: TransactionOutcome) -> None:
         self._history = history
         self._outcome = outcome
 
     def read(self, path: Path) -> None:
-        """Take one journal; a last line that a kill cut short is left out."""
+        """Read one journal, and ignore a last line that a kill truncated."""
         open_: dict[str, Transaction] = {}
         commits: list[tuple[float, float]] = []
         begun = 0.0
@@ -460,7 +462,7 @@ class JournalReader:
 
 
 def run(plan: TransactionPlan, cluster: Cluster, folder: Path) -> TransactionOutcome:
-    """Run one plan against a cluster that serves."""
+    """Run one plan against a running cluster."""
     outcome = TransactionOutcome(plan)
     began = time.monotonic()
     folder.mkdir(parents=True)
@@ -515,7 +517,7 @@ def _settle(
     history: TransactionHistory,
     outcome: TransactionOutcome,
 ) -> None:
-    """Let everything come to its end, and read both topics."""
+    """Wait until all work is complete, and read both topics."""
     clients.tend([*clients.writers, *clients.copiers])
     outcome.findings += [f"{name} is stuck" for name in clients.finish(clients.writers)]
     if open_ := await_ends(cluster.bootstrap, WRITTEN, plan.partitions):

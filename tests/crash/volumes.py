@@ -21,7 +21,7 @@ _KEPT = "lost+found"
 
 @functools.cache
 def available() -> bool:
-    """Say whether a file system can be made and mounted here."""
+    """Return whether this machine can create and mount a file system."""
     if os.geteuid() != 0 or not (shutil.which("mkfs.ext4") and shutil.which("mount")):
         return False
     with tempfile.TemporaryDirectory(prefix="strandline-volume-") as scratch:
@@ -33,7 +33,7 @@ def available() -> bool:
 
 
 class Volume:
-    """A mounted file system of `size` bytes; `close` unmounts it. Raises CalledProcessError when it cannot be had."""
+    """A mounted file system of `size` bytes, which `close` unmounts. Raises CalledProcessError if it cannot be created."""
 
     def __init__(self, image: Path, mounted: Path, size: int) -> None:
         self.path = mounted
@@ -45,7 +45,7 @@ class Volume:
         _run("mount", "-o", "loop", str(image), str(mounted))
 
     def fill(self, leave: int) -> int:
-        """Take all space but about `leave` bytes; return how much that was."""
+        """Allocate all space except about `leave` bytes, and return the allocated size."""
         with self._filler.open("wb") as file:
             taken = 0
             for step in (16 << 20, 1 << 20, 64 << 10, 4 << 10):
@@ -59,11 +59,11 @@ class Volume:
         return taken
 
     def free(self) -> None:
-        """Give back what `fill` took."""
+        """Release the space that `fill` allocated."""
         self._filler.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Unmount; the file behind it stays, for whoever wants to look at it."""
+        """Unmount the file system. The backing file is kept for inspection."""
         self.free()
         _run("umount", "--lazy", str(self.path))
 
