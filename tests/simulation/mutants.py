@@ -53,7 +53,7 @@ def _follower_vouches_unsynced() -> list[Patch]:
         for key in list(self._unsynced):
             one = self._followed[key]
             del self._unsynced[key]
-            self._learn(one)
+            self._adopt_leader_offsets(one)
 
     return [
         (LeaderFetcher, "_until_durable", until_durable),

@@ -65,6 +65,31 @@ def test_a_top_level_error_is_raised() -> None:
         fetch_client.parse(frame)
 
 
+def test_a_reassignment_by_hand_is_what_was_meant() -> None:
+    frame = memoryview(requests.alter_reassignments(b"t", {0: [2, 1]}, 7))[4:]
+    header = decode_request_header(frame)
+    request = cold.decode_request(header.api_key, header.api_version, frame, header.body_offset)
+    assert header.api_key == ApiKey.ALTER_PARTITION_REASSIGNMENTS
+    assert [
+        (topic.name, [(row.partition_index, row.replicas) for row in topic.partitions])
+        for topic in request.topics
+    ] == [("t", [(0, (2, 1))])]
+
+
+@pytest.mark.parametrize(("whole", "row", "expected"), [(0, 0, 0), (41, 0, 41), (0, 37, 37)])
+def test_a_refused_reassignment_is_noticed(whole: int, row: int, expected: int) -> None:
+    body = {
+        "throttle_time": 0,
+        "error_code": whole,
+        "error_message": "no" if whole else None,
+        "responses": [
+            {"name": "t", "partitions": [{"partition_index": 0, "error_code": row, "error_message": None}]}
+        ],
+    }
+    frame = cold.encode_response(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, 7, body)
+    assert requests.alter_reassignments_error(bytes(frame)[4:]) == expected
+
+
 def test_a_login_by_hand_is_what_was_meant() -> None:
     client = requests.CLIENT_ID.decode()
     assert requests.sasl_handshake(b"SCRAM-SHA-512") == cold.encode_request(
