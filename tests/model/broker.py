@@ -34,7 +34,7 @@ NOW = 0.0
 
 
 class Start(NamedTuple):
-    """A way to end and start again. `fetch` is a replica fetch that the ended life left in the network."""
+    """One way to stop and restart. `fetch` is a replica fetch that the previous incarnation left in flight."""
 
     label: str
     broker: Broker
@@ -43,7 +43,7 @@ class Start(NamedTuple):
 
 
 class Attempt(NamedTuple):
-    """A change of its partition that a leader sends: the leader that noted it down, and what the store shall hold."""
+    """A leader's write to its partition: the leader after recording the attempt, and the proposed partition state."""
 
     label: str
     broker: Broker
@@ -51,7 +51,7 @@ class Attempt(NamedTuple):
 
 
 class LogView(NamedTuple):
-    """As much of a production log as finding the offset to cut at needs."""
+    """The part of a production log that is needed to find the truncation offset."""
 
     epochs: LeaderEpochs
     end_offset: int
@@ -62,31 +62,31 @@ class LogView(NamedTuple):
 
 
 def incarnation_name(number: int, incarnation: int) -> str:
-    """Return how the store names a start of a broker."""
+    """Return the name of a broker's incarnation in the store."""
     return f"{number}.{incarnation}"
 
 
 def identity(number: int, incarnation: int, generation: int, *, draining: bool = False) -> BrokerIdentity:
-    """Return what a Lease says."""
+    """Return the identity that a Lease announces."""
     return BrokerIdentity(number, generation, incarnation_name(number, incarnation), draining=draining)
 
 
 class BrokerMoves:
-    """Every step of a broker but its ends and starts. `partitions` turns the number of a view into a partition state."""
+    """All steps of a broker except stops and starts. `partitions` maps the number of a view to a partition state."""
 
     def __init__(self, bounds: Bounds, switches: Switches, partitions: Table[PartitionState]) -> None:
         self.bounds = bounds
         self.switches = switches
         self.rules = switches.rules
         self.partitions = partitions
-        # Progress made in another epoch counts for nothing: to forget it makes equal what behaves equally. Only where
-        # that rule is off, progress outlives a leadership.
+        # Progress from another epoch is ignored, so dropping it merges equivalent states. It outlives a leadership only if
+        # that rule is disabled.
         self._keeps_old_progress = (
             self.rules.fetched_in_epoch is not RULES.fetched_in_epoch
             or not switches.counts_only_fetched_in_epoch
         )
         self._nobody: tuple[Progress | None, ...] = (None,) * bounds.brokers
-        # Whether everything that `Leadership` decides is to be decided as it does.
+        # Whether all rules that `Leadership` implements are enabled.
         self._as_production = switches == replace(
             Switches(rules=switches.rules),
             leader_counts_synced=switches.leader_counts_synced,
@@ -97,7 +97,7 @@ class BrokerMoves:
     # -- roles --
 
     def leader_followed(self, broker: Broker) -> int:
-        """Return whom the broker fetches from, `NO_LEADER` for nobody."""
+        """Return the broker from which this broker fetches, or `NO_LEADER`."""
         if broker.view == NO_VIEW:
             return NO_LEADER
         view = self.partitions[broker.view]
@@ -124,10 +124,10 @@ class BrokerMoves:
         )
 
     def take_view(self, broker: Broker, view_number: int, attempted: tuple[ReplicaRef, ...] = ()) -> Broker:
-        """Act by a partition state that is newer than the one before: lead, go on leading, or stop.
+        """Apply a newer partition state, which starts, continues or ends a leadership.
 
-        A newer state settles every attempt: what was sent from an older one holds by now, or never will. A start passes the
-        attempts that it found on disk for the state that it found there.
+        A newer state resolves every attempt, because a write based on an older state has either succeeded or never will. A
+        starting broker passes the attempts that it found on disk together with the saved state.
         """
         view = self.partitions[view_number]
         if broker.unfit_epoch < view.leader_epoch:
@@ -148,14 +148,14 @@ class BrokerMoves:
         )
 
     def _as_followed(self, view: PartitionState) -> int:
-        """Return the number of a view without what only leaders look at, so that equal situations are equal states."""
+        """Return the number of a view without the fields that only leaders read, so that equivalent states are equal."""
         return self.partitions.intern(replace(view, isr=(), elr=(), leader_incarnation=""))
 
     def resigned(self, broker: Broker) -> Broker:
-        """Return a broker that does not lead.
+        """Return the broker after it has stopped leading.
 
-        Where followers' high watermarks play no part, a leader begins with 0: that lets more followers grow into the ISR,
-        and acknowledges every record again, so that it is compared again.
+        If followers' high watermarks are not modelled, a new leader starts at 0. That lets more followers join the ISR, and
+        makes the leader acknowledge every record again, so that each is checked again.
         """
         return broker._replace(
             leads=False,
@@ -168,15 +168,15 @@ class BrokerMoves:
     # -- the log --
 
     def sync(self, broker: Broker) -> Broker | None:
-        """Return the broker after an fdatasync; None where nothing waits for one, or where syncing plays no part."""
+        """Return the broker after an fdatasync, or None if nothing is unsynced or syncing is not modelled."""
         if self.bounds.flush_replicated or broker.synced == len(broker.log):
             return None
         return broker._replace(synced=len(broker.log))
 
     def fail_log(self, broker: Broker) -> Broker | None:
-        """Return the broker after a failed sync: its log is reopened at the synced end (ADR 0005).
+        """Return the broker after a failed sync, with its log reopened at the synced end (ADR 0005).
 
-        With Replicated a broker whose log failed ends and starts with a new generation, as after a crash of its machine.
+        In Replicated mode, the broker instead restarts with a new generation, as after a machine crash.
         """
         if not self.bounds.failed_logs or self.sync(broker) is None:
             return None
@@ -199,7 +199,7 @@ class BrokerMoves:
     # -- the high watermark --
 
     def advance(self, broker: Broker) -> Broker | None:
-        """Return the leader after its high watermark moved; None where it cannot."""
+        """Return the leader after advancing its high watermark, or None if it cannot advance."""
         if not broker.leads:
             return None
         view, min_isr = self._view_and_min_isr(broker)
@@ -215,7 +215,7 @@ class BrokerMoves:
         return view, effective_min_isr(self.bounds.min_isr, view)
 
     def _leadership(self, broker: Broker, view: PartitionState, min_isr: int) -> Leadership:
-        """Return what production would have in memory."""
+        """Return the `Leadership` that the product would have in memory."""
         own = ReplicaRef(broker.number, broker.generation)
         leadership = Leadership(own, view, min_isr, broker.epoch_start, NOW)
         if broker.attempted:
@@ -236,7 +236,7 @@ class BrokerMoves:
         return own_end if leadership.alone else max(0, leadership.committed_end(own_end))
 
     def _committed_end(self, broker: Broker, view: PartitionState, min_isr: int) -> int:
-        """Return what `Leadership` does, with rules that can be switched off."""
+        """Compute the same result as `Leadership`, with rules that can be disabled."""
         switches = self.switches
         attempted = [broker.attempted] if switches.counts_attempted else []
         members = high_watermark_replicas(view.isr, attempted)
@@ -250,7 +250,7 @@ class BrokerMoves:
         return broker.synced if counts_synced else len(broker.log)
 
     def _counted_end(self, broker: Broker, ref: ReplicaRef, epoch: int) -> int:
-        """Return up to where a member has the log, as far as the leader may believe; 0 if it may believe nothing."""
+        """Return the log end offset that the leader may assume for a member, or 0 if it may assume nothing."""
         if ref.broker_id == broker.number:
             return self._own_end(broker) if ref.generation == broker.generation else 0
         progress = broker.progress[ref.broker_id]
@@ -264,7 +264,7 @@ class BrokerMoves:
         return progress.log_end
 
     def learn_high_watermark(self, follower: Broker, leader: Broker) -> Broker | None:
-        """Return the follower with what the leader tells of its high watermark, as far as it has it itself."""
+        """Return the follower with the leader's high watermark, capped at its own log end offset."""
         if not self.bounds.follower_watermarks:
             return None
         end = min(leader.high_watermark, self.fetch(follower).reported_end)
@@ -288,18 +288,18 @@ class BrokerMoves:
         )
 
     def hears(self, leader: Broker, fetch: Fetch) -> bool:
-        """Whether the leader accepts a fetch: sent to it, in its epoch."""
+        """Whether the leader accepts a fetch, which must be addressed to it in its current epoch."""
         if leader.number != fetch.leader or not leader.leads:
             return False
         epoch = self.partitions[leader.view].leader_epoch
         return epoch == fetch.epoch or not self.switches.checks_epoch_of_fetch
 
     def knows_epoch(self, leader: Broker, fetch: Fetch) -> bool:
-        """Whether the leader can compare at all; otherwise it answers with an error, and nothing happens."""
+        """Whether the leader can compare the logs. Otherwise it returns an error and nothing changes."""
         return fetch.last_epoch <= self.partitions[leader.view].leader_epoch
 
     def diverging(self, leader: Broker, fetch: Fetch) -> tuple[int, int] | None:
-        """Return (epoch, end offset) where the follower's log parts from the leader's, None where it does not."""
+        """Return the (epoch, end offset) at which the follower's log diverges from the leader's, or None."""
         if not self.switches.compares_epochs_on_fetch or fetch.last_epoch == NO_EPOCH:
             return None
         epochs = _epochs_of(leader.log)
@@ -315,13 +315,13 @@ class BrokerMoves:
         return leader._replace(progress=tuple(progress))
 
     def truncate(self, follower: Broker, epoch: int, end_offset: int) -> Broker:
-        """Cut the follower's log where the leader's answer says that it parts (KIP-595)."""
+        """Truncate the follower's log at the diverging point in the leader's response (KIP-595)."""
         view = LogView(_epochs_of(follower.log), len(follower.log))
         cut = max(0, truncation_offset(cast("Log", view), epoch, end_offset))
         return shortened(follower, cut)
 
     def replicate(self, follower: Broker, leader: Broker) -> Broker | None:
-        """Append the leader's next record to the follower's log, None if it has none."""
+        """Append the leader's next record to the follower's log. Return None if there is no such record."""
         log_end = len(follower.log)
         if log_end >= len(leader.log):
             return None
@@ -330,11 +330,11 @@ class BrokerMoves:
     # -- changes of the partition --
 
     def may_send(self, broker: Broker) -> bool:
-        """Whether the broker writes to its partition: it leads, or has to step down."""
+        """Whether the broker may write its partition's state, because it leads or must step down."""
         return broker.leads or broker.unfit_epoch != NO_EPOCH
 
     def attempts(self, broker: Broker, leases: tuple[tuple[int, ...], ...]) -> Iterator[Attempt]:
-        """Yield every change that the leader may decide, whatever made it doubt a follower."""
+        """Yield every change that the leader may propose, whatever its reason for removing a follower."""
         view, number = self.partitions[broker.view], broker.number
         if broker.unfit_epoch == view.leader_epoch:
             yield Attempt(f"broker {number}, whose log failed, sends: no leader", broker, depose(view))
@@ -387,14 +387,14 @@ class BrokerMoves:
         return replace(target, isr=tuple(named))
 
     def _attempt(self, broker: Broker, target: PartitionState, label: str) -> Attempt:
-        # Who is in the confirmed ISR counts anyway and is left out.
+        # Members of the confirmed ISR count anyway, so they are omitted.
         confirmed = self.partitions[broker.view].isr
         attempted = tuple(sorted({*broker.attempted, *target.isr}.difference(confirmed)))
         return Attempt(label, broker._replace(attempted=attempted), target)
 
 
 def shortened(broker: Broker, log_end: int) -> Broker:
-    """Return a broker with less in its log."""
+    """Return the broker with a truncated log."""
     return broker._replace(
         log=broker.log[:log_end],
         synced=min(broker.synced, log_end),

@@ -10,30 +10,31 @@ from typing import Protocol
 
 
 class System(Protocol):
-    """What can be searched: states are numbers, steps have labels."""
+    """A searchable transition system, whose states are numbers and whose steps have labels."""
 
     def initial(self) -> int:
-        """Return the state in which everything begins."""
+        """Return the initial state."""
         ...
 
     def steps(self, state: int) -> list[tuple[str, int]]:
-        """Return every step from a state: what happened, and the state after it."""
+        """Return the label and the successor state of every step from a state."""
         ...
 
     def violation(self, state: int) -> str:
-        """Return what is wrong in a state, nothing if all is well."""
+        """Return the violation in a state, or nothing if the state is valid."""
         ...
 
     def changes(self, before: int, after: int) -> list[str]:
-        """Return lines for people: what a step changed."""
+        """Return human-readable lines that describe the effect of a step."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a search found, in how many seconds of CPU time.
+    """The result of a search and its CPU time.
 
-    `exhausted`: every state within the bounds was seen. `trace`: lines for people. `steps`: the labels in them.
+    `exhausted` means that every state within the bounds was visited. `trace` holds human-readable lines, and `steps` holds
+    their labels.
     """
 
     states: int
@@ -52,16 +53,16 @@ def explore(
     max_states: int = 1 << 62,
     after: Sequence[str] = (),
 ) -> Result:
-    """Search until a property is violated, or every state was seen, or `max_states` were.
+    """Search until a property is violated, all states are visited, or `max_states` is reached.
 
-    `make`: returns the system, new, since it remembers much. `after`: labels of steps to take before the search begins.
-    Without `keep_parents`, which doubles the memory, a violation is searched for again to find its trace.
+    `make` must return a new system, because a system has large caches. `after` lists the labels of steps to take before the
+    search begins. `keep_parents` doubles the memory use. Without it, a second search finds the trace of a violation.
     """
     world = make()
     prefix = walk(world, after)
     started = time.process_time()
     collects = gc.isenabled()
-    gc.disable()  # nothing here is cyclic
+    gc.disable()  # the search creates no reference cycles
     try:
         found = _search(world, prefix[-1][1] if prefix else world.initial(), keep_parents, max_states)
     finally:
@@ -85,9 +86,9 @@ def explore(
 
 
 def walk(world: System, labels: Sequence[str]) -> list[tuple[str, int]]:
-    """Take these steps and return them with the state after each, up to the first in which something is wrong.
+    """Take these steps and return each with its successor state, up to the first violation.
 
-    Raises LookupError where a step cannot be taken.
+    Raises LookupError if a step is not possible.
     """
     taken: list[tuple[str, int]] = []
     state = world.initial()

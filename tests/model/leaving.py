@@ -28,7 +28,7 @@ RESTARTS = 2
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """The rules, each True while it holds."""
+    """The rules. True means that a rule is enabled."""
 
     idles_when_retired: bool = True
     idles_before_it_says_so: bool = True
@@ -40,10 +40,10 @@ class Switches:
 
 
 class State(NamedTuple):
-    """`entry` and `is_here` are stored; `seen_entry` and `seen_here` are what the broker knows of them.
+    """`entry` and `is_here` are in the store, and `seen_entry` and `seen_here` are the broker's view of them.
 
-    `listed`: the round for which the controller found, after the broker had retired, that nothing names it; 0 for none.
-    What it then stores is decided, and may land when the broker has started again.
+    `listed` is the round for which the controller found no reference to the retired broker, or 0. The controller has then
+    decided its write, which may take effect after the broker has restarted.
     """
 
     entry: Leaving | None = None
@@ -99,7 +99,7 @@ class World:
         names = [name for name in State._fields if getattr(old, name) != getattr(new, name)]
         return [", ".join(f"{name} {_text(getattr(new, name))}" for name in names)]
 
-    # -- who does what -------------------------------------------------------------------------------------------------
+    # -- actors --
 
     def _others(self, now: State) -> Iterator[tuple[str, State]]:
         if not now.is_here and now.placements < PLACEMENTS:
@@ -108,7 +108,7 @@ class World:
                 now._replace(is_here=True, placements=now.placements + 1),
             )
         if now.is_here:
-            # Replication sees to it that others have everything first, and that the broker leads no more.
+            # Replication ensures that the other replicas have all records first, and that the broker no longer leads.
             moved = now._replace(is_here=False, seen_here=False, leads=False, acknowledged=False)
             yield "the partition moves to another broker", moved
 
@@ -127,7 +127,8 @@ class World:
             return
         yield "the controller lets the broker stay after all", now._replace(entry=None, listed=0)
         if now.is_down and rules.retires_who_is_down:
-            # A compare-and-swap on the Lease: a broker that starts takes it first, or finds the round in it.
+            # This is a compare-and-swap on the Lease. A starting broker either takes the Lease first or finds the round in
+            # it.
             yield "the controller retires the broker, which is down", now._replace(lease=entry.round)
         has_retired = (
             now.lease == entry.round
@@ -151,7 +152,7 @@ class World:
         rules = self._rules
         if now.is_down:
             remembered = now.lease if rules.remembers_after_restart else 0
-            # It lists everything before it serves.
+            # A starting broker lists all objects before it serves.
             yield (
                 "the broker starts",
                 now._replace(is_down=False, retired=remembered, seen_entry=now.entry, seen_here=now.is_here),
@@ -166,7 +167,7 @@ class World:
         if now.leads:
             yield "the broker acknowledges a record", now._replace(acknowledged=True)
         else:
-            # By a list that is read now, whatever its view shows.
+            # The decision uses a fresh list instead of the view.
             sets = [partition_set(partition(BROKER if now.is_here else 0))]
             found = retirement_round(known, BROKER, sets)
             if found and not rules.idles_before_it_says_so:

@@ -16,12 +16,12 @@ from strandline_broker.cluster.transitions import RULES, Rules
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One rule switched off, and a world to search.
+    """One disabled rule and the configuration in which to search for its violation.
 
-    `strict`: the world is too large to search as deep as the loss lies. Searched is a replica in the ISR or ELR without an
-    acknowledged record; and from there on, with one more epoch, how the record is lost.
-    `slow`: too slow for every test run, which follows the recorded trace.
-    `needless`: nothing is found, and why not; the rule then serves something else.
+    `strict` is for models that are too large to search as deep as the data loss. The search first finds an ISR or ELR
+    member that lacks an acknowledged record, and continues from there with one more epoch until the record is lost. `slow`
+    mutants only replay their recorded trace in the tests. `needless` explains why no violation is found, when the rule has
+    another purpose.
     """
 
     name: str
@@ -34,11 +34,11 @@ class Mutant:
 
     @property
     def folder(self) -> Path:
-        """Where the traces are."""
+        """The directory of the traces."""
         return Path(__file__).parent / "traces"
 
     def world(self, *, strict: bool, recorded: bool = False, with_the_rule: bool = False) -> World:
-        """Return the world to search, or the one in which the recorded trace can be followed."""
+        """Return the model to search, or the model in which the recorded trace can be replayed."""
         longer = 1 if recorded and self.strict else 0
         bounds = replace(self.bounds, epochs=self.bounds.epochs + longer)
         return World(bounds, Switches() if with_the_rule else self.switches, strict=strict)
@@ -54,7 +54,7 @@ SHORT = replace(SMALL, epochs=2)
 CALM = replace(SMALL, crashes=0)
 THREE = replace(CALM, brokers=3)
 
-# What counts as the end of a log, and which logs count.
+# Which offset counts as the end of a log, and which logs count.
 _LOGS = (
     Mutant(
         "leader-counts-unsynced",
@@ -118,7 +118,7 @@ _LOGS = (
     ),
 )
 
-# When the high watermark may move, and past whom.
+# When the high watermark may advance, and which replicas it must wait for.
 _HIGH_WATERMARK = (
     Mutant(
         "high-watermark-not-frozen",
@@ -172,7 +172,7 @@ _HIGH_WATERMARK = (
     ),
 )
 
-# Who may join the ISR.
+# Which replicas may join the ISR.
 _GROWTH = (
     Mutant(
         "joins-without-fetch-in-epoch",
@@ -230,7 +230,7 @@ _GROWTH = (
     ),
 )
 
-# Which epoch a broker may act in, and which writes the store takes.
+# In which epoch a broker may act, and which writes the store accepts.
 _EPOCHS = (
     Mutant(
         "no-new-epoch-after-crash",

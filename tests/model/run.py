@@ -53,12 +53,12 @@ Worlds: TypeAlias = Sequence[tuple[str, Callable[[], System]]]
 
 
 def say(text: str) -> None:
-    """Print what this program is for, at once."""
+    """Print a line of the report immediately."""
     print(text, flush=True)  # noqa: T201
 
 
 def describe(bounds: Bounds) -> str:
-    """Return the cells that tell a configuration."""
+    """Return the table cells that describe a configuration."""
     more = {
         "late fetches": bounds.late_fetches,
         "late views": bounds.late_views,
@@ -74,7 +74,7 @@ def describe(bounds: Bounds) -> str:
 
 
 def describe_tiering(bounds: TieringBounds) -> str:
-    """Return the cells that tell a configuration of tiering."""
+    """Return the table cells that describe a tiering configuration."""
     more = {
         "late responses": bounds.late_answers,
         "late DELETEs of manifests": bounds.late_collection,
@@ -89,7 +89,7 @@ def describe_tiering(bounds: TieringBounds) -> str:
 
 
 def check_worlds(worlds: Worlds, wanted: str) -> bool:
-    """Exhaust configurations, each with what tells of it, with all rules on; return whether nothing was found."""
+    """Search each configuration exhaustively with all rules enabled, and return whether no violation was found."""
     good = True
     states, seconds = 0, 0.0
     for description, make in worlds:
@@ -153,7 +153,7 @@ def transaction_worlds() -> Worlds:
 
 
 def check_mutants(mutants: Sequence[AnyMutant], wanted: str, *, write: bool) -> bool:
-    """Find every mutant's trace; return whether all are as they should be."""
+    """Find every mutant's trace, and return whether all mutants gave their expected results."""
     say(MUTANTS_HEADER)
     good = True
     for mutant in mutants:

@@ -13,16 +13,18 @@ from strandline_broker.cluster.transitions import RULES, Rules
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How much may happen. The number of ISR changes is not bounded: partition epochs only ever count as same or older.
+    """The limits of the model. ISR changes are unlimited, because partition epochs are only compared as current or stale.
 
-    - `epochs`: leader epochs are below it. `log_length`: no log grows beyond it.
-    - `crashes`: unclean restarts, lost volumes and failed logs, together; `clean_restarts`: the others.
-    - `writes_in_flight`: changes of the partition by its leader, sent and not yet landed.
-    - `late_fetches`: one replica fetch may be under way while its sender crashes, and arrive in its next life.
-    - `late_views`: a broker may learn of a leader epoch, and act in it, when the store is already in a later one.
-    - `stale_leases`: controllers and leaders may decide by Leases of former starts.
-    - `failed_logs`: a sync may fail, and the log is reopened at its synced end.
-    - `follower_watermarks`: followers learn the high watermark, serve consumers up to it, and begin to lead with it.
+    - `epochs`: the exclusive upper limit of leader epochs.
+    - `log_length`: the maximum length of a log.
+    - `crashes`: the total of unclean restarts, lost volumes and failed logs.
+    - `clean_restarts`: the number of other restarts.
+    - `writes_in_flight`: the leader's partition writes that are sent but not yet applied.
+    - `late_fetches`: one replica fetch may be in flight while its sender crashes, and arrive after the restart.
+    - `late_views`: a broker may learn of a leader epoch, and act in it, after the store has moved to a later one.
+    - `stale_leases`: controllers and leaders may decide from the Leases of earlier incarnations.
+    - `failed_logs`: a sync may fail, after which the log is reopened at its synced end.
+    - `follower_watermarks`: followers learn the high watermark, serve consumers up to it, and keep it when elected.
     """
 
     brokers: int = 2
@@ -42,15 +44,15 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """The rules, each True while it holds."""
+    """The rules. True means that a rule is enabled."""
 
     rules: Rules = field(default=RULES)
 
-    # What counts as the end of a log under `flush: Fsync`.
+    # Which offset counts as the end of a log under `flush: Fsync`.
     leader_counts_synced: bool = True
     follower_reports_synced: bool = True
 
-    # Who counts toward the high watermark, and when it may move.
+    # Which replicas count toward the high watermark, and when it may advance.
     counts_only_fetched_in_epoch: bool = True
     counts_only_named_generation: bool = True
     counts_attempted: bool = True
@@ -58,7 +60,7 @@ class Switches:
     freezes_below_min_isr: bool = True
     tests_min_isr_on_confirmed: bool = True
 
-    # What a start may rely on.
+    # The state on which a restarted broker may rely.
     persists_attempts: bool = True
     resumes_only_after_clean_stop: bool = True
     changes_generation: bool = True
@@ -66,11 +68,11 @@ class Switches:
     resumes_only_with_sound_logs: bool = True
     leads_only_as_named: bool = True
 
-    # No step back in epochs: neither below what was seen before, nor below the end of the log.
+    # A broker never acts in an epoch below one that it has seen or below the last epoch in its log.
     remembers_newest_state: bool = True
     obeys_last_epoch_of_log: bool = True
 
-    # What everything stands on.
+    # The basic rules on which all others depend.
     elects_only_eligible: bool = True
     checks_epoch_of_fetch: bool = True
     compares_epochs_on_fetch: bool = True

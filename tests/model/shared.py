@@ -24,7 +24,7 @@ Leases = tuple[tuple[int, ...], ...]
 
 
 class Decision(NamedTuple):
-    """A controller's write. `loss_of`: the broker whose loss an Event announces (design section 3.2), or None."""
+    """A controller's write. `loss_of` is the broker whose data loss an Event announces (design section 3.2), or None."""
 
     label: str
     partition: int
@@ -32,7 +32,7 @@ class Decision(NamedTuple):
 
 
 class SharedMoves:
-    """Every step outside the brokers. Methods that return None cannot be taken in that state."""
+    """All steps outside the brokers. A method returns None if its step is not possible in the given state."""
 
     def __init__(self, bounds: Bounds, switches: Switches, partitions: Table[PartitionState]) -> None:
         self.bounds = bounds
@@ -47,13 +47,13 @@ class SharedMoves:
     # -- writes --
 
     def land(self, shared: Shared) -> Iterator[tuple[str, Shared]]:
-        """Yield what the store holds after each write in flight."""
+        """Yield the state of the store after each write in flight."""
         for target in shared.in_flight:
             if self.partitions[target].leader_epoch < self.bounds.epochs:
                 yield f"the store takes: {describe(self.partitions[target])}", self._stored(shared, target)
 
     def _stored(self, shared: Shared, target: int) -> Shared:
-        """Return the store after a write. Views are old from now on, and so is whatever is in flight."""
+        """Return the store after a write, which makes all views and all writes in flight stale."""
         before, after = self.partitions[shared.partition], self.partitions[target]
         broken = ""
         same_epoch = before.leader_epoch == after.leader_epoch
@@ -68,7 +68,7 @@ class SharedMoves:
         return shared._replace(partition=target, current=0, in_flight=in_flight, former=former, broken=broken)
 
     def attempt(self, shared: Shared, number: int, target: int) -> Shared | None:
-        """Put a leader's write into flight; one decided from an old view could not land."""
+        """Put a leader's write in flight. A write that is based on a stale view could never succeed."""
         if self.switches.compares_and_swaps and not shared.current & (1 << number):
             return None
         if target in shared.in_flight or len(shared.in_flight) >= self.bounds.writes_in_flight:
@@ -76,13 +76,13 @@ class SharedMoves:
         return shared._replace(in_flight=tuple(sorted((*shared.in_flight, target))))
 
     def give_up(self, shared: Shared, number: int) -> Shared:
-        """Return what is shared after a broker learned that its writes were refused."""
+        """Return the shared state after a broker has learned that its writes were rejected."""
         return shared._replace(refused=shared.refused & ~(1 << number))
 
     # -- controllers --
 
     def decide(self, shared: Shared, decision: Decision, survivor: Log) -> Shared:
-        """Return the store after a controller's write. `survivor`: the log of the broker in `loss_of`."""
+        """Return the store after a controller's write. `survivor` is the log of the broker in `loss_of`."""
         stored = self._stored(shared, decision.partition)
         if shared.in_flight:
             stored = stored._replace(refused=shared.refused | shared.current)
@@ -122,7 +122,7 @@ class SharedMoves:
                 )
 
     def _live_views(self, leases: Leases) -> Iterator[dict[int, BrokerIdentity]]:
-        """Yield what a controller may take for alive, from the newest Leases of all to mixtures of old ones."""
+        """Yield the sets of live brokers that a controller may see, from the newest Leases to any mix of stale ones."""
         choices: list[list[BrokerIdentity | None]] = []
         for number, generations in enumerate(leases):
             identities = [
@@ -165,12 +165,12 @@ class SharedMoves:
         )
         return election.state, election.outcome
 
-    # -- brokers' starts and views, as far as others see them --
+    # -- the shared effects of brokers' starts and views --
 
     def started(
         self, shared: Shared, number: int, generation: int, leads: bool, clean: bool, fetch: Fetch | None
     ) -> Shared | None:
-        """Return what is shared after a broker's start; None where the bounds allow no more of them."""
+        """Return the shared state after a broker's start, or None if the bounds allow no more starts."""
         if (shared.clean_restarts if clean else shared.crashes) == 0:
             return None
         leases = tuple(
@@ -179,7 +179,7 @@ class SharedMoves:
         )
         kept = shared.late_fetch
         if kept is not None and kept.leader == number:
-            kept = None  # the connection went with the process
+            kept = None  # the connection closed with the process
         return shared._replace(
             crashes=shared.crashes - (not clean),
             clean_restarts=shared.clean_restarts - clean,
@@ -190,25 +190,25 @@ class SharedMoves:
         )
 
     def log_failed(self, shared: Shared) -> Shared | None:
-        """Return what is shared after a log failed; None where the bounds allow no more of that."""
+        """Return the shared state after a log failure, or None if the bounds allow no more failures."""
         return shared._replace(crashes=shared.crashes - 1) if shared.crashes else None
 
     def viewed(self, shared: Shared, number: int, epoch: int, writes: bool, newest: bool) -> Shared:
-        """Return what is shared after a broker took over a view of this epoch, maybe the newest.
+        """Return the shared state after a broker has applied a view of this epoch, which may be the newest.
 
-        `writes`: whether it may write to the partition now.
+        `writes` is true if the broker may now write the partition's state.
         """
         bit = 1 << number
         current = shared.current | bit if writes and newest else shared.current & ~bit
         fetch = shared.late_fetch
         if fetch is not None and fetch.leader == number and fetch.epoch < epoch:
-            fetch = None  # nobody would accept it any more
+            fetch = None  # no broker would accept this fetch any more
         return shared._replace(current=current, refused=shared.refused & ~bit, late_fetch=fetch)
 
-    # -- promises --
+    # -- acknowledgements --
 
     def acknowledge(self, shared: Shared, passed: Log, epoch: int) -> Shared:
-        """Return what is promised after the high watermark of a leader in `epoch` passed these records."""
+        """Return the acknowledged records after the high watermark of a leader in `epoch` has passed these records."""
         if epoch < shared.void_below:
             return shared
         for offset, (old, new) in enumerate(zip(shared.acknowledged, passed, strict=False)):
@@ -221,7 +221,7 @@ class SharedMoves:
 
 
 def _reason(live: dict[int, BrokerIdentity], brokers: int) -> str:
-    """Return what a controller believes, as far as it matters to a reader."""
+    """Describe the relevant parts of a controller's view for a trace."""
     absent = [str(number) for number in range(brokers) if number not in live]
     draining = [str(number) for number, broker in live.items() if broker.draining]
     starts = ", ".join(broker.incarnation for broker in live.values())

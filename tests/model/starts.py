@@ -12,7 +12,7 @@ from strandline_broker.cluster.model import NO_LEADER
 
 
 class Starts:
-    """Every way in which a broker may end and start. `moves` says what it makes of what it finds on its disk."""
+    """All ways in which a broker can stop and restart. `moves` decides how it uses the state on its disk."""
 
     def __init__(self, bounds: Bounds, switches: Switches, moves: BrokerMoves) -> None:
         self.bounds = bounds
@@ -20,7 +20,7 @@ class Starts:
         self._moves = moves
 
     def of(self, broker: Broker) -> Iterator[Start]:
-        """Yield them, each also with a replica fetch that the ended life left under way."""
+        """Yield each start, with and without a replica fetch that the previous incarnation left in flight."""
         follows = self._moves.leader_followed(broker) != NO_LEADER
         for start in self._all(broker):
             yield start
@@ -68,21 +68,21 @@ class Starts:
             yield Start(forgetful, started._replace(view=NO_VIEW), clean=False)
 
     def _next_life(self, broker: Broker) -> Broker:
-        """Return what is left of a broker's memory; its high watermark, from the checkpoint, only if that is in its log."""
+        """Return the state that survives a restart. The checkpointed high watermark is kept only if the log reaches it."""
         incarnation = broker.incarnation + 1
         return self._moves.resigned(broker)._replace(
             incarnation=incarnation, claim=incarnation, progress=(), unfit_epoch=NO_EPOCH, cuts=0
         )
 
     def _replaced(self, broker: Broker, length: int) -> Broker:
-        """Return a broker whose log lost bytes that may count."""
+        """Return a broker whose log may have lost acknowledged bytes."""
         generation = broker.generation + (1 if self.switches.changes_generation else 0)
         return shortened(broker, length)._replace(generation=generation)
 
     def _reconsidered(self, before: Broker, started: Broker) -> Broker:
-        """Take the cached view after a start, and the attempts that were written down for it.
+        """Apply the cached view after a start, with the attempts that were persisted for it.
 
-        Only an incarnation that it names leads: none, but after a clean stop.
+        Only the incarnation that the view names may lead, so the broker resumes leading only after a clean stop.
         """
         if started.view == NO_VIEW:
             return started

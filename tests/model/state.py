@@ -14,7 +14,7 @@ from strandline_broker.cluster.model import ReplicaRef
 
 T = TypeVar("T", bound=Hashable)
 
-# Width of a part's number within a packed state. `Table.intern` refuses to outgrow it.
+# The width of a part's number in a packed state. `Table.intern` raises an error instead of exceeding it.
 BITS = 20
 MASK = (1 << BITS) - 1
 
@@ -23,9 +23,9 @@ NO_VIEW = -1
 
 
 class Record(NamedTuple):
-    """A record is told from others by its offset and by who appended it: a start of a broker appends once per offset.
+    """A record, identified by its offset and the incarnation that appended it. Each incarnation appends once per offset.
 
-    `cut`: how often that start had gone on leading after its log was cut; only a broker without that rule does.
+    `cut` counts how often that incarnation kept leading after its log was truncated, which only a mutant does.
     """
 
     epoch: int
@@ -49,7 +49,7 @@ class Progress(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """A replica fetch on its way: what the leader compares, and what it takes note of."""
+    """A replica fetch in flight, with the fields that the leader compares and those that it records."""
 
     broker: int
     generation: int
@@ -63,12 +63,15 @@ class Fetch(NamedTuple):
 class Broker(NamedTuple):
     """One broker's memory and disk.
 
-    `claim`: the incarnation before, if it ended in a clean stop: its epochs may be led on; otherwise the present one.
-    `view`: number of the partition state that it acts by (on disk before it is used), `NO_VIEW` for none; followers keep
-    only leader and epoch of it. `unfit_epoch`: the epoch in which its log failed while it led, `NO_EPOCH` for none.
-    `cuts`: see `Record.cut`.
-    `attempted`: who is in an ISR of unknown outcome and not in the confirmed one. What means something on a leader only
-    is blank elsewhere: equal situations are equal states.
+    - `claim`: the incarnation whose epochs the broker may lead. That is the previous one after a clean stop, otherwise the
+      current one.
+    - `view`: the number of the partition state on which it acts, or `NO_VIEW`. The view is on disk before it is used.
+      Followers keep only its leader and epoch.
+    - `unfit_epoch`: the epoch in which its log failed while it led, or `NO_EPOCH`.
+    - `cuts`: see `Record.cut`.
+    - `attempted`: the replicas that are in an ISR write of unknown outcome but not in the confirmed ISR.
+
+    Fields that only a leader uses are blank on other brokers, so that equivalent states are equal.
     """
 
     number: int
@@ -93,16 +96,20 @@ class Broker(NamedTuple):
 
 
 class Shared(NamedTuple):
-    """The cluster store, the network, what was promised, and what is left of the bounds.
+    """The cluster store, the network, the acknowledged records, and the remaining budget of the bounds.
 
-    `partition`: number of the stored partition state. Partition epochs appear nowhere: they decide only whether a
-    leader's view is the stored state (its bit in `current`) and whether a write in flight can still land (it stands in
-    `in_flight`); a write that cannot is forgotten. `refused`: brokers whose writes in flight were forgotten because
-    somebody else's landed: the store may tell them so. `leases[broker][incarnation - 1]` is the generation that each start
-    put into its Lease. `former`: the last stored state of each earlier leader epoch. `acknowledged`: the records below
-    the highest high watermark that any leader ever had, seen by consumers. `void_below`: the epoch of the last election
-    whose Event announced a possible loss; what a leader of an earlier epoch acknowledges after it is part of that loss.
-    `broken`: why this state must not be.
+    - `partition`: the number of the stored partition state.
+    - `refused`: the brokers whose writes in flight were dropped because another write succeeded. The store may report that
+      to them.
+    - `leases[broker][incarnation - 1]`: the generation that each incarnation wrote into its Lease.
+    - `former`: the last stored state of each earlier leader epoch.
+    - `acknowledged`: the records below the highest high watermark that any leader has had, which consumers have seen.
+    - `void_below`: the epoch of the last election whose Event announced a possible loss. Records that a leader of an
+      earlier epoch acknowledges afterwards are part of that loss.
+    - `broken`: the violation in this state.
+
+    Partition epochs are not stored. They decide only whether a leader's view is current (its bit in `current`) and whether
+    a write can still succeed (it is in `in_flight`). A write that cannot succeed is dropped.
     """
 
     partition: int
@@ -120,7 +127,7 @@ class Shared(NamedTuple):
 
 
 class Table(Generic[T]):
-    """Numbers for values: equal values have equal numbers, in the order of coming."""
+    """Interns values. Equal values get equal numbers, in order of first use."""
 
     __slots__ = ("_numbers", "values")
 

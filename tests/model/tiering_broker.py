@@ -57,7 +57,7 @@ ONLY_KEY = ManifestName(0, 1)
 
 @dataclass(frozen=True)
 class Send:
-    """A write is under way, and nobody waits for it."""
+    """A write is in flight, and its sender no longer waits for it."""
 
     write: int
 
@@ -71,14 +71,14 @@ class Land:
 
 @dataclass(frozen=True)
 class Spend:
-    """One more of what is bounded has happened (an index of `LEFT`)."""
+    """One unit of a budget is used, identified by its index in `LEFT`."""
 
     what: int
 
 
 @dataclass(frozen=True)
 class Leave:
-    """A broker may not be elected any more. It is not the last one."""
+    """A broker stops being eligible for election. At least one other broker stays eligible."""
 
     number: int
 
@@ -120,7 +120,7 @@ class Tiering:
     # -- the bucket --
 
     def bucket_at_first(self) -> Bucket:
-        """Return what is there when the world begins."""
+        """Return the initial contents of the bucket."""
         if not self.bounds.tiered:
             return frozenset()
         manifest = empty_manifest(TOPIC_ID, 0, 0)
@@ -134,7 +134,7 @@ class Tiering:
         return frozenset(map(self.writes.intern, [*objects, Write(manifest.name, manifest)]))
 
     def names(self, bucket: Bucket) -> tuple[Name, ...]:
-        """Return what a listing of everything shows."""
+        """Return the result of a full listing."""
         found = self._names.get(bucket)
         if found is None:
             found = tuple(sorted((self.writes[one].name for one in bucket), key=str))
@@ -142,7 +142,7 @@ class Tiering:
         return found
 
     def content(self, bucket: Bucket, name: Name) -> Content | None:
-        """Return an object's content, None if there is none."""
+        """Return an object's content, or None if it does not exist."""
         return next((self.writes[one].content for one in bucket if self.writes[one].name == name), None)
 
     def truth(self, bucket: Bucket) -> Manifest | None:
@@ -153,7 +153,7 @@ class Tiering:
         return content
 
     def record(self, bucket: Bucket, manifest: Manifest, offset: int) -> int | None:
-        """Return the record that the objects of a manifest have at an offset, None if they have none."""
+        """Return the record at an offset in the objects of a manifest, or None if they do not have it."""
         entry = manifest.find(offset)
         if not isinstance(entry, Entry):
             return None
@@ -180,7 +180,7 @@ class Tiering:
         )
 
     def apply(self, shared: Shared, op: Op) -> Shared | None:
-        """Return what is shared after an op; None if it may not happen any more."""
+        """Return the shared state after an op, or None if the op is no longer allowed."""
         match op:
             case Send(write):
                 return shared._replace(in_flight=shared.in_flight | {write})
@@ -201,29 +201,29 @@ class Tiering:
     # -- requests --
 
     def stored(self, broker: Broker, number: int) -> After:
-        """Let a PUT land, and its sender hear of it."""
+        """Apply a PUT and deliver its response."""
         request = self.requests[number]
         after, ops = self.hear(_without(broker, number), request.answer)
         return after, (Land(request.write), *ops)
 
     def landed(self, broker: Broker, number: int) -> After:
-        """Let a PUT land, of which its sender hears later."""
+        """Apply a PUT whose response arrives later."""
         after = _without(broker, number)._replace(answers=tuple(sorted((*broker.answers, number))))
         return after, (Land(self.requests[number].write),)
 
     def answered(self, broker: Broker, number: int) -> After:
-        """Let the answer to a PUT arrive."""
+        """Deliver the response to a PUT."""
         answers = tuple(one for one in broker.answers if one != number)
         return self.hear(broker._replace(answers=answers), self.requests[number].answer)
 
     def lost(self, broker: Broker, number: int) -> After:
-        """Let the sender of a PUT give up waiting, while the PUT goes on."""
+        """Time out a PUT, which stays in flight."""
         request = self.requests[number]
         after, ops = self.hear(_without(broker, number), Failed(request.effect))
         return after, (spend("lost_answers"), Send(request.write), *ops)
 
     def ended(self, broker: Broker) -> After:
-        """Let a leadership end; what it sent goes on."""
+        """End a leadership. Its requests stay in flight."""
         sent = tuple(Send(self.requests[number].write) for number in broker.awaited)
         ended = broker._replace(machine=NO_MACHINE, awaited=(), answers=(), asked=(), saw_successor=False)
         return ended, sent
@@ -236,7 +236,7 @@ class Tiering:
         return self._carry_out(broker._replace(machine=self.machines.intern(state)), effects)
 
     def hear(self, broker: Broker, event: Event) -> After:
-        """Let a leader hear something."""
+        """Deliver an event to a leader."""
         local = local_log(broker, self.bounds.segment_sizes[broker.number])
         key = (broker.machine, event, local)
         found = self._steps.get(key)
@@ -247,7 +247,7 @@ class Tiering:
         return self._carry_out(broker._replace(machine=found[0]), found[1])
 
     def execute(self, broker: Broker, effect: Effect, bucket: Bucket) -> After:
-        """Let a read happen, and its sender hear what it showed."""
+        """Execute a read and deliver its result."""
         asked = list(broker.asked)
         asked.remove(effect)
         broker = broker._replace(asked=tuple(asked))
@@ -329,7 +329,7 @@ class Tiering:
                 return self.hear(broker, Listed(effect, seen))
             case ListManifests() | CheckSuccessor() | ListAll() | ReadManifest():
                 return _asks(broker, effect), ()
-            case _:  # Report: the phase tells it as well
+            case _:  # a Report, which the phase also reflects
                 return broker, ()
 
     def _put_claim(self, broker: Broker, claim: ClaimName, effect: PutClaim) -> After:
@@ -351,7 +351,7 @@ class Tiering:
         return self._put(broker, name, records, effect, SegmentUploaded(entry))
 
     def _reset(self, broker: Broker, effect: ResetLocalLog) -> Broker:
-        """Start again at an offset. What lies below is remembered, to tell whether it is right."""
+        """Restart the log at an offset. The records below it are remembered, so that they can still be checked."""
         state = self.machines[broker.machine]
         assert state.published is not None
         records = [

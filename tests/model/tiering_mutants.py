@@ -13,11 +13,11 @@ from strandline_tiered.protocol_rules import RULES, Rules
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One rule switched off, and a world to search.
+    """One disabled rule and the configuration in which to search for its violation.
 
-    `strict`: searched is first how something that keeps records safe breaks, and from there on, with one more epoch, how a
-    record is lost. `slow`: too slow for every test run, which follows the recorded trace. `needless`: nothing is found, and
-    why not.
+    With `strict`, the search first finds a violation of a strict invariant, and continues from there with one more epoch
+    until a record is lost. `slow` mutants only replay their recorded trace in the tests. `needless` explains why no
+    violation is found.
     """
 
     name: str
@@ -30,11 +30,11 @@ class Mutant:
 
     @property
     def folder(self) -> Path:
-        """Where the traces are."""
+        """The directory of the traces."""
         return Path(__file__).parent / "tiering_traces"
 
     def world(self, *, strict: bool, recorded: bool = False, with_the_rule: bool = False) -> World:
-        """Return the world to search, or the one in which the recorded trace can be followed."""
+        """Return the model to search, or the model in which the recorded trace can be replayed."""
         longer = 1 if recorded and self.strict else 0
         bounds = replace(self.bounds, epochs=self.bounds.epochs + longer)
         return World(bounds, Switches() if with_the_rule else self.switches, strict=strict)

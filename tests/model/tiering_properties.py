@@ -20,7 +20,7 @@ from strandline_tiered.protocol import ArchiverPhase, ArchiverState
 
 
 class Judge(NamedTuple):
-    """What the properties read of what is shared."""
+    """The shared values that the properties read."""
 
     epoch: int
     recovering: bool
@@ -32,7 +32,7 @@ class Judge(NamedTuple):
 
     @classmethod
     def of(cls, shared: Shared) -> Judge:
-        """Return what counts of a shared part."""
+        """Extract the relevant values from a shared part."""
         control = shared.control
         return cls(
             control.epoch,
@@ -46,14 +46,14 @@ class Judge(NamedTuple):
 
 
 class Properties:
-    """Judges one broker with what is shared."""
+    """Checks one broker against the shared state."""
 
     def __init__(self, tiering: Tiering, *, strict: bool) -> None:
         self._tiering = tiering
         self._strict = strict
 
     def broken(self, broker: Broker, judge: Judge) -> str:
-        """Return what is wrong, nothing if all is well."""
+        """Return the violation, or nothing if the state is valid."""
         if judge.broken and (self._strict or "acknowledges" in judge.broken):
             return judge.broken
         if broker.machine != NO_MACHINE and broker.epoch == judge.epoch:

@@ -18,7 +18,7 @@ from strandline_tiered.protocol_messages import LogChanged
 
 
 class Promise(NamedTuple):
-    """What acknowledgements read and change of what is shared."""
+    """The shared values that acknowledgements read and change."""
 
     control: Control
     committed: Records
@@ -37,7 +37,7 @@ class Replication:
         self.reads_bucket = not (self._obey and self._start_at_released)
 
     def steps(self, follower: Broker, leader: Broker, bucket: Bucket) -> Iterator[tuple[str, After]]:
-        """Return what a follower does with a leader; the bucket is read only where a rule is off."""
+        """Return a follower's steps with a leader. The bucket is read only if a rule is disabled."""
         if follower.machine != NO_MACHINE:
             return
         if not self._obey:
@@ -51,7 +51,7 @@ class Replication:
         state = self._tiering.machines[leader.machine]
         names = f"broker {follower.number} fetches from leader {leader.number}"
         told = state.confirmed
-        # An answer that finds other records in the follower's log tells it to truncate, and nothing else.
+        # If the follower's log diverges, the response only tells it to truncate.
         agrees = common_prefix(follower.log, leader.log) == len(follower.log)
         if told is not None and agrees:
             after = follower._replace(
@@ -116,7 +116,7 @@ class Replication:
         if not is_current and not (broker.epoch == control.epoch - 1 and control.former <= same):
             return None
         if broker.epoch < control.unclean_epoch:
-            # It may not know, and be alone in its ISR: what it acknowledges is lost with the unclean election.
+            # The leader may be unaware and alone in its ISR. The unclean election loses the records that it acknowledges.
             return promise
         if log[: len(promise.committed)] != promise.committed:
             return promise._replace(
@@ -136,7 +136,7 @@ def common_prefix(one: Records, other: Records) -> int:
 
 
 def name_of(name: Name) -> str:
-    """Return a name in a few characters."""
+    """Return a short form of an object name."""
     match name:
         case ManifestName(epoch, sequence):
             return f"manifest {epoch}-{sequence}"

@@ -13,7 +13,7 @@ from strandline_tiered.protocol_rules import RULES, Rules
 
 
 class Looking(Enum):
-    """When a leader lists what higher epochs wrote."""
+    """When a leader lists the objects of higher epochs."""
 
     AFTER_WRITING = "after writing"
     BEFORE_WRITING = "before writing"
@@ -22,18 +22,22 @@ class Looking(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How much may happen. Requests that land late, and never, are not bounded: every one may.
+    """The limits of the model. Any number of requests may take effect late or never.
 
-    - `segment_sizes`: records in a segment, by broker; its length is the number of brokers.
-    - `epochs`: leader epochs are below it. `log_length`: no log grows beyond it. `records`: as many every broker has at
-      first, acknowledged; `tiered`: as many of them are in the bucket already, each in a segment, and epoch 1 begins.
-    - `lost_answers`: writes to the bucket whose sender gives up waiting.
-    - `crashes`: brokers that forget all but their log. `lost_volumes`: those that forget their log, too.
+    - `segment_sizes`: the records per segment on each broker. Its length is the number of brokers.
+    - `epochs`: the exclusive upper limit of leader epochs.
+    - `log_length`: the maximum length of a log.
+    - `records`: the acknowledged records that every broker has initially.
+    - `tiered`: how many of those are already in the bucket, one per segment. The model then starts in epoch 1.
+    - `lost_answers`: bucket writes whose sender times out.
+    - `crashes`: restarts that keep only the log.
+    - `lost_volumes`: restarts that also lose the log.
     - `resumptions`: clean stops after which a leader resumes its epoch.
-    - `raises`: times that retention, or a client, raises a log start, on a leader or on one that was deposed.
-    - `scrubs`: scrubs that are begun. `unclean_elections`: elections of a replica that lacks records.
-    - `late_answers`: the answer to a PUT arrives some time after it was carried out.
-    - `late_collection`: deletions of manifests may land late, too; else they land at once.
+    - `raises`: increases of the log start offset by retention or a client, on a current or deposed leader.
+    - `scrubs`: scrubs that are started.
+    - `unclean_elections`: elections of a replica that lacks records.
+    - `late_answers`: the response to a PUT may arrive some time after the PUT took effect.
+    - `late_collection`: deletions of manifests may also take effect late, instead of immediately.
     """
 
     segment_sizes: tuple[int, ...] = (1, 1)
@@ -54,7 +58,7 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """The rules, each as it should be."""
+    """The rules. The defaults are the correct behaviour."""
 
     rules: Rules = field(default=RULES)
     claims_before_reading: bool = True

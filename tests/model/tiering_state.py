@@ -16,25 +16,25 @@ from strandline_tiered.protocol_messages import Effect, Event, SealedSegment
 
 NO_MACHINE = -1
 
-# A record is told from others at its offset by the epoch in which it was appended. Offsets below a log start, which nobody
-# can ask for any more, have none.
+# A record is identified by its offset and the epoch in which it was appended. Offsets below the log start offset cannot be
+# read, so they have no record.
 Records: TypeAlias = tuple[int, ...]
 GONE = -2
 
-# What a manifest, a segment, or a claim (nothing) holds.
+# The content of a manifest, a segment or a claim, which is empty.
 Content: TypeAlias = Manifest | Records
 Bucket: TypeAlias = frozenset[int]
 
 
 class Write(NamedTuple):
-    """An object to be, or, without content, a deletion."""
+    """An object to store, or a deletion if there is no content."""
 
     name: Name
     content: Content | None
 
 
 class Request(NamedTuple):
-    """A PUT whose sender waits for the answer: the number of the `Write`, what was asked for, and what will be heard."""
+    """A PUT that awaits its response: the number of the `Write`, the requested effect, and the future response."""
 
     write: int
     effect: Effect
@@ -42,11 +42,14 @@ class Request(NamedTuple):
 
 
 class Broker(NamedTuple):
-    """One broker. `machine`: number of its leadership, if it leads, or believes so, in `epoch`.
+    """One broker.
 
-    `log`: its records from offset 0 on; those below `start` are not on its disk any more. `may_delete`: what was released
-    to it, in this epoch or before. `awaited`: requests under way; `answers`: those that were carried out; `asked`: reads.
-    `uploads`: how many names of segments it used in `epoch`. `saw_successor`: only if it looks before it writes.
+    - `machine`: the number of its protocol state, if it leads or believes that it leads in `epoch`.
+    - `log`: its records from offset 0. Those below `start` are no longer on its disk.
+    - `may_delete`: the range that was released to it, in this or an earlier epoch.
+    - `awaited`, `answers`, `asked`: its requests in flight, those that were executed, and its reads.
+    - `uploads`: the number of segment names that it has used in `epoch`.
+    - `saw_successor`: used only if it checks for a successor before it writes.
     """
 
     number: int
@@ -65,10 +68,11 @@ class Broker(NamedTuple):
 
 
 class Control(NamedTuple):
-    """The cluster store, and what may still happen (in the order of `LEFT`).
+    """The cluster store and the remaining budgets, in the order of `LEFT`.
 
-    `in_sync`: who may be elected cleanly. `former`: who was, at the end of the epoch before: with them its leader still
-    acknowledges. `unclean_epoch`: the epoch of the last unclean election, -1 if there was none.
+    `in_sync` holds the brokers that may be elected cleanly. `former` holds those at the end of the previous epoch, with
+    which that epoch's leader can still acknowledge records. `unclean_epoch` is the epoch of the last unclean election, or
+    -1.
     """
 
     epoch: int
@@ -84,10 +88,10 @@ LEFT = ("lost_answers", "crashes", "lost_volumes", "resumptions", "raises", "scr
 
 
 class Shared(NamedTuple):
-    """What brokers share, and what was promised.
+    """The state that brokers share, and the guarantees given so far.
 
-    `in_flight`: writes that nobody waits for, and that may still land. `committed`: records that were acknowledged.
-    `shown`: the highest log start that was confirmed. `broken`: why this state must not be.
+    `in_flight` holds abandoned writes that may still take effect. `committed` holds the acknowledged records. `shown` is
+    the highest confirmed log start offset, and `broken` is the violation in this state.
     """
 
     control: Control
@@ -102,7 +106,7 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Numbers(Generic[T]):
-    """Numbers for values, in the order of coming."""
+    """Interns values as numbers, in order of first use."""
 
     def __init__(self) -> None:
         self._numbers: dict[T, int] = {}
@@ -123,7 +127,7 @@ class Numbers(Generic[T]):
 
 
 def history(log: Records) -> History:
-    """Return which epoch began at which offset of a log."""
+    """Return the start offset of each epoch in a log."""
     return tuple(
         EpochStart(epoch, offset)
         for offset, epoch in enumerate(log)
@@ -132,7 +136,7 @@ def history(log: Records) -> History:
 
 
 def local_log(broker: Broker, segment_size: int) -> LocalLog:
-    """Return what the protocol may know of a broker's log. Segments end at multiples of their size."""
+    """Return the protocol's view of a broker's log. Segments end at multiples of their size."""
     end = len(broker.log)
     ends = range(segment_size, end + 1, segment_size)
     sealed = tuple(SealedSegment(max(e - segment_size, broker.start), e) for e in ends if e > broker.start)

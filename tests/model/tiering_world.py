@@ -40,12 +40,12 @@ BITS = 26
 MASK = (1 << BITS) - 1
 
 Step: TypeAlias = tuple[str, int]
-# A step of brokers: what happens, what it adds to a packed state, and the number of its ops above `BITS`.
+# A step of brokers: its label, its delta to a packed state, and the number of its ops shifted left by `BITS`.
 Move: TypeAlias = tuple[str, int, int]
 
 
 class Facts(NamedTuple):
-    """What follows from a shared part alone. Numbers of what it holds stand above `BITS`."""
+    """The values that depend only on a shared part. Their numbers are shifted left by `BITS`."""
 
     plain: list[Step]
     bucket: int
@@ -57,8 +57,8 @@ class Facts(NamedTuple):
 class World:
     """The transition system of one configuration.
 
-    Part 0 of a packed state is the shared one, part i + 1 broker i's. `strict`: also demand what keeps records safe, not
-    only that the leader can serve each of them.
+    Part 0 of a packed state is shared, and part i + 1 belongs to broker i. With `strict`, the invariants that protect
+    records are checked too, in addition to the leader's ability to serve every record.
     """
 
     def __init__(self, bounds: Bounds, switches: Switches, *, strict: bool) -> None:
@@ -75,8 +75,8 @@ class World:
         self._promises: Numbers[Promise] = Numbers()
         self._judges: Numbers[Judge] = Numbers()
         self._ops: Numbers[Ops] = Numbers()
-        self._ops.intern(())  # number 0 is nothing
-        # Memories. Keys that combine two numbers hold the first one above `BITS`.
+        self._ops.intern(())  # number 0 means no ops
+        # Caches. A key that combines two numbers holds the first one shifted left by `BITS`.
         self._facts: dict[int, Facts] = {}
         self._deltas: dict[int, int | None] = {}
         self._own: dict[int, list[Move]] = {}
@@ -108,7 +108,7 @@ class World:
     # -- steps --
 
     def steps(self, state: int) -> list[Step]:
-        """Return every step from a state: what happened, and the packed state after it."""
+        """Return the label and the packed successor state of every step from a state."""
         shared = state & MASK
         facts = self._facts.get(shared) or self._find_facts(shared)
         steps = [(label, state + delta) for label, delta in facts.plain]
@@ -178,7 +178,7 @@ class World:
                     left=spent.control.left,
                     unclean_epoch=elected.epoch,
                 )
-                # What was acknowledged before is at the mercy of this election.
+                # This election may lose records that were acknowledged before it.
                 yield f"broker {number} is elected uncleanly", shared._replace(control=elected, committed=())
 
     def _find_delta(self, key: int) -> int | None:
@@ -199,7 +199,7 @@ class World:
         moves = [self._move(label, part, after) for label, after in label_afters]
         return [move for move in moves if move[1] or move[2]]
 
-    # -- what a broker does by itself --
+    # -- local steps of a broker --
 
     def _find_own(self, part: int) -> list[Move]:
         broker = self.brokers[part]
@@ -280,7 +280,7 @@ class World:
             label = f"broker {me} stops cleanly and resumes epoch {broker.epoch}"
             yield label, (after, (spend("resumptions"), *sent, *ops))
         if control.in_sync - {me}:
-            # Whoever was elected as what it was before does not lead.
+            # A broker does not lead in an epoch for which its previous incarnation was elected.
             epoch = control.epoch if control.leader == me else broker.epoch
             ops = (spend("lost_volumes"), Leave(me), *sent)
             yield f"broker {me} loses its volume and starts", (Broker(me, epoch), ops)
@@ -293,7 +293,7 @@ class World:
         return found
 
     def _commit_steps(self, state: int, facts: Facts) -> list[Step]:
-        """Find what leaders acknowledge, and who is in sync then: it depends on all brokers."""
+        """Find the acknowledgement steps of leaders and the resulting ISR, which depend on all brokers."""
         key = (state >> BITS, facts.promise)
         found = self._commits.get(key)
         if found is None:
@@ -323,7 +323,7 @@ class World:
     # -- properties --
 
     def violation(self, state: int) -> str:
-        """Return what is wrong in a state, nothing if all is well."""
+        """Return the violation in a state, or nothing if the state is valid."""
         shared = state & MASK
         facts = self._facts.get(shared) or self._find_facts(shared)
         for shift in self._shifts:
@@ -336,7 +336,7 @@ class World:
                 return found
         return ""
 
-    # -- for people --
+    # -- formatting --
 
     def changes(self, before: int, after: int) -> list[str]:
         """Return a line for each broker, and for the highest manifest, that a step changed."""

@@ -49,7 +49,7 @@ def recorded_steps(mutant: AnyMutant) -> list[str]:
 
 
 def search(mutant: AnyMutant) -> Result:
-    """Search what goes wrong without a rule: a shortest trace, of a strict mutant in two parts."""
+    """Search for a shortest counterexample of a mutant. A strict mutant is searched in two stages."""
     result = explore(lambda: mutant.world(strict=mutant.strict), keep_parents=True)
     if not (mutant.strict and result.violation):
         return result
@@ -58,9 +58,9 @@ def search(mutant: AnyMutant) -> Result:
 
 
 def follow(world: System, labels: list[str]) -> str:
-    """Take these steps and return what is wrong after them, nothing if all is well.
+    """Replay these steps and return the resulting violation, or nothing if there is none.
 
-    Raises LookupError where a step cannot be taken.
+    Raises LookupError if a step is not possible.
     """
     taken = walk(world, labels)
     violation = world.violation(taken[-1][1])

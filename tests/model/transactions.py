@@ -22,11 +22,11 @@ T = TypeVar("T")
 
 
 class Bounds(NamedTuple):
-    """What may happen, and how often.
+    """The limits of the model.
 
-    `late_records`: the producer aborts while records are under way, and goes on. `late_markers`, `late_ends`: how many
-    markers and requests to end a transaction are sent again while the first one is under way. `time_outs`, `restarts`: of
-    transactions, and of the producer.
+    With `late_records`, the producer may abort and continue while records are in flight. `late_markers` and `late_ends`
+    limit the markers and EndTxn requests that are retried while the original is in flight. `time_outs` limits transaction
+    timeouts, and `restarts` limits producer restarts.
     """
 
     version: int = 2
@@ -41,7 +41,7 @@ class Bounds(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """The rules, each True while it holds."""
+    """The rules. True means that a rule is enabled."""
 
     # The leader of a partition.
     compares_coordinator_epochs: bool = True
@@ -60,7 +60,7 @@ class Switches:
 
 
 class Phase(StrEnum):
-    """Of the transaction, as its coordinator has it."""
+    """The state of the transaction at its coordinator."""
 
     IDLE = "idle"
     ONGOING = "ongoing"
@@ -78,7 +78,7 @@ class Sent(StrEnum):
 
 
 class Coordinator(NamedTuple):
-    """What `__transaction_state` holds. `partitions`: of the transaction; `last_commits`: how the last one ended."""
+    """The contents of `__transaction_state`: the transaction's `partitions`, and the last outcome in `last_commits`."""
 
     phase: Phase = Phase.IDLE
     epoch: int = 0
@@ -87,7 +87,7 @@ class Coordinator(NamedTuple):
 
 
 class Producer(NamedTuple):
-    """The client. `asked`: to commit or not, while it waits for the answer. `is_fenced`: it has given up."""
+    """The client. `asked` is the requested outcome while EndTxn is pending. `is_fenced` means that it has given up."""
 
     transaction: int = 0
     epoch: int = 0
@@ -97,9 +97,9 @@ class Producer(NamedTuple):
 
 
 class Log(NamedTuple):
-    """What a partition has: transactions whose records are open, committed and aborted, and what it knows of the producer.
+    """A partition's open, committed and aborted transactions, and its producer state.
 
-    `markers`: how many were written, which a leader compares after it has asked the coordinator.
+    `markers` counts the written markers. A leader compares that count after it has queried the coordinator.
     """
 
     epoch: int = -1
@@ -112,7 +112,7 @@ class Log(NamedTuple):
 
 
 class Record(NamedTuple):
-    """A record on its way to a partition. `admitted_at`: `Log.markers` before the coordinator said yes, -1 before that."""
+    """A record in flight to a partition. `admitted_at` is `Log.markers` from before its verification, or -1 until then."""
 
     partition: int
     transaction: int
@@ -137,11 +137,11 @@ class End(NamedTuple):
 
 
 class State(NamedTuple):
-    """`coordinator` belongs to `coordinator_epoch`; `former` is what a deposed one remembers, and answers with.
+    """`coordinator` belongs to `coordinator_epoch`, and `former` is the state with which a deposed coordinator responds.
 
-    `uncommitted`: what was stored before a decision that is not committed yet. `confirmed`: partitions that have their
-    marker. `records`, `markers`, `ends`: requests under way; the same one twice counts once. `wishes`: how the producer
-    asked to end each transaction, `answered`: which of them it heard of.
+    `uncommitted` is the stored state from before a decision that is not yet committed. `confirmed` holds the partitions
+    that have their marker. `records`, `markers` and `ends` are sets of requests in flight. `wishes` holds the requested
+    outcome of each transaction, and `answered` those for which the producer got a response.
     """
 
     producer: Producer = Producer()
@@ -251,14 +251,14 @@ class World:
             )
 
     def _send(self, now: State, partition: int) -> Moves:
-        """Send a record; with version 1 the coordinator hears of the partition first."""
+        """Send a record. In version 1, the partition is first added at the coordinator."""
         producer, stored = now.producer, now.coordinator
         if self._bounds.version == 1:
             if stored.epoch != producer.epoch:
                 yield "the coordinator fences the producer", _fenced(now)
                 return
             if stored.phase in (Phase.COMMITS, Phase.ABORTS):
-                return  # CONCURRENT_TRANSACTIONS: it asks again
+                return  # CONCURRENT_TRANSACTIONS, so the producer retries
             now = now._replace(coordinator=_with(stored, partition))
         sent = _put(producer.sent, partition, Sent.UNDER_WAY)
         record = Record(partition, producer.transaction, producer.epoch)
@@ -276,7 +276,7 @@ class World:
         )
 
     def _start(self, now: State) -> Moves:
-        """InitProducerId: what the former instance left open is aborted first."""
+        """Handle InitProducerId, which first aborts any transaction that the previous instance left open."""
         stored, number = now.coordinator, now.producer.transaction + 1
         epoch = stored.epoch + 1 if self._rules.raises_epoch_at_start else stored.epoch
         if stored.phase is Phase.ONGOING:
@@ -339,7 +339,7 @@ class World:
         return Marker(partition, stored.epoch, now.coordinator_epoch, stored.phase is Phase.COMMITS)
 
     def _end(self, now: State, end: End) -> State | None:
-        """Return what is after the request to end a transaction arrived; None where it has to come again."""
+        """Return the state after an EndTxn request has arrived, or None if it must be retried."""
         stored, rules = now.coordinator, self._rules
         if end.epoch == stored.epoch:
             if stored.phase is Phase.ONGOING:
@@ -367,7 +367,7 @@ class World:
         return _fenced(now) if _waits(now.producer, end) else now
 
     def _answer(self, now: State, end: End) -> State:
-        """Let the producer hear that its transaction is decided, if it still waits for that."""
+        """Deliver the EndTxn response, if the producer still waits for it."""
         producer = now.producer
         if not _waits(producer, end):
             return now
@@ -397,7 +397,7 @@ class World:
                 yield f"{label}, and was sent twice", ended._replace(late_ends=now.late_ends + 1)
 
     def _record(self, now: State, record: Record) -> Moves:
-        """A record at the leader of its partition, which may have to ask the coordinator first."""
+        """Deliver a record to its partition's leader, which may have to query the coordinator first."""
         log, rules = now.logs[record.partition], self._rules
         what = f"the record of transaction {record.transaction}"
         where = f"partition {record.partition}"
@@ -450,7 +450,7 @@ class World:
         return _heard(now._replace(logs=_put(now.logs, record.partition, after)), record, Sent.ACKNOWLEDGED)
 
     def _refusal(self, log: Log, marker: Marker) -> str:
-        """Return why a leader does not take a marker, nothing if it does."""
+        """Return why a leader rejects a marker, or nothing if it accepts the marker."""
         rules = self._rules
         if rules.compares_coordinator_epochs and marker.coordinator_epoch < log.coordinator_epoch:
             return "TRANSACTION_COORDINATOR_FENCED"
@@ -515,7 +515,7 @@ def _fenced(now: State) -> State:
 
 
 def _heard(now: State, record: Record, what: Sent) -> State:
-    """Let the producer hear what became of a record, if it still waits for that."""
+    """Deliver the result of a record to the producer, if it still waits for that."""
     producer = now.producer
     if (producer.transaction, producer.epoch, producer.asked) != (record.transaction, record.epoch, None):
         return now

@@ -20,14 +20,14 @@ from tests.model.state import BITS, MASK, NO_EPOCH, NO_VIEW, Broker, Fetch, Log,
 from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState
 from strandline_broker.cluster.placement import new_partition
 
-# A step to be: what happens, and what it adds to a packed state.
+# A possible step: its label and its delta to a packed state.
 Plain = tuple[str, int]
-# The same, and the number of what else it does to the shared part, above `BITS`.
+# The same, plus the number of its effects on the shared part, shifted left by `BITS`.
 Move = tuple[str, int, int]
 
 
 class Readable(NamedTuple):
-    """What steps of brokers read of the shared part."""
+    """The shared values that the steps of brokers read."""
 
     partition: int
     current: int
@@ -38,9 +38,9 @@ class Readable(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """What replicas owe: the records acknowledged, and by the stored partition state, who owes them.
+    """The acknowledged records, and the replicas that must have them according to the stored partition state.
 
-    `void`: a possible loss was announced, so that old high watermarks no longer say anything.
+    `void` means that a possible loss was announced, which invalidates older high watermarks.
     """
 
     partition: int
@@ -63,7 +63,7 @@ class Send(NamedTuple):
 
 
 class Begin(NamedTuple):
-    """Effect: a broker ended and started."""
+    """Effect: a broker restarted."""
 
     number: int
     generation: int
@@ -73,7 +73,7 @@ class Begin(NamedTuple):
 
 
 class Learn(NamedTuple):
-    """Effect: a broker learned what the store holds, or held."""
+    """Effect: a broker received a current or stale state from the store."""
 
     number: int
     epoch: int
@@ -88,7 +88,7 @@ class Fail(NamedTuple):
 
 
 class GiveUp(NamedTuple):
-    """Effect: a leader learned that its writes were refused."""
+    """Effect: a leader learned that its writes were rejected."""
 
     number: int
 
@@ -100,7 +100,7 @@ class Hear(NamedTuple):
 
 
 class Lose(NamedTuple):
-    """Effect: a controller elected, with an Event, a broker that may have lost bytes; all that is left is in `log`."""
+    """Effect: a controller elected a broker that may have lost records, and announced that. `log` is what remains."""
 
     decision: Decision
     log: Log
@@ -110,7 +110,7 @@ Effect = Acknowledge | Send | Begin | Learn | Fail | GiveUp | Hear | Lose
 
 
 class SharedSteps(NamedTuple):
-    """What follows from the shared part alone. `readable` and `promise` are numbers above `BITS`."""
+    """The steps that depend only on the shared part. `readable` and `promise` are numbers shifted left by `BITS`."""
 
     plain: list[Plain]
     losses: list[Decision]
@@ -122,7 +122,7 @@ class SharedSteps(NamedTuple):
 
 
 class OwnMoves(NamedTuple):
-    """What a broker may do by itself, its starts by `SharedSteps.may_start`, and whom it fetches from."""
+    """A broker's local steps, its starts indexed by `SharedSteps.may_start`, and the leader from which it fetches."""
 
     plain: list[Plain]
     with_effect: list[Move]
@@ -133,8 +133,8 @@ class OwnMoves(NamedTuple):
 class World:
     """The transition system of one configuration.
 
-    Part 0 of a packed state is the shared one, part i + 1 broker i's. `strict`: also demand that every replica that may
-    be elected next has what was acknowledged, not only who leads.
+    Part 0 of a packed state is shared, and part i + 1 belongs to broker i. With `strict`, not only the leader but every
+    electable replica must have all acknowledged records.
     """
 
     def __init__(self, bounds: Bounds, switches: Switches, *, strict: bool) -> None:
@@ -151,7 +151,7 @@ class World:
         self._effects: Table[Effect] = Table()
         self._readables: Table[Readable] = Table()
         self._promises: Table[Promise] = Table()
-        # Memories. Keys that combine two numbers hold the first one above `BITS`.
+        # Caches. A key that combines two numbers holds the first one shifted left by `BITS`.
         self._effect_deltas: dict[int, int | None] = {}
         self._shared_steps: dict[int, SharedSteps] = {}
         self._own_moves: dict[int, OwnMoves] = {}
@@ -189,7 +189,7 @@ class World:
     # -- steps --
 
     def steps(self, state: int) -> list[tuple[str, int]]:
-        """Return every step from a state: what happened, and the packed state after it."""
+        """Return the label and the packed successor state of every step from a state."""
         shared = state & MASK
         found = self._shared_steps.get(shared)
         if found is None:
@@ -243,7 +243,7 @@ class World:
         return self._effects.intern(effect) << BITS
 
     def _delta(self, before: int, after: Broker) -> int:
-        """Return what replaces a broker's part in a packed state."""
+        """Return the delta that replaces a broker's part in a packed state."""
         return (self.brokers.intern(after) - before) << self._shifts[after.number]
 
     def _find_shared_steps(self, number: int) -> SharedSteps:
@@ -330,7 +330,7 @@ class World:
         return own
 
     def _find_reading_moves(self, key: int) -> list[Move]:
-        """Find what a broker may do by what it reads of the shared part."""
+        """Find the steps of a broker that depend on shared values."""
         part, readable = key & MASK, self._readables[key >> BITS]
         broker, moves = self.brokers[part], self._broker_moves
         number = broker.number
@@ -359,7 +359,7 @@ class World:
         return found
 
     def _views(self, part: int, broker: Broker, readable: Readable) -> list[Move]:
-        """Find what a broker may learn of the store."""
+        """Find the views that a broker may receive from the store."""
         found: list[Move] = []
         moves, number = self._broker_moves, broker.number
         views = [(readable.partition, True)]
@@ -379,10 +379,10 @@ class World:
         return found
 
     def _find_fetch_moves(self, key: int) -> list[Plain]:
-        """Find what a follower and its leader may do together.
+        """Find the joint steps of a follower and its leader.
 
-        Reporting and appending are separate steps, so that an answer may be lost. An answer that arrives late differs in
-        nothing from one that arrived at once while the follower did nothing else: a follower with a newer view drops it.
+        Reporting progress and appending are separate steps, so a response can be lost. A late response is equivalent to an
+        immediate one during which the follower did nothing else, because a follower with a newer view drops it.
         """
         part, leader_part = key >> BITS, key & MASK
         follower, leader, moves = self.brokers[part], self.brokers[leader_part], self._broker_moves
@@ -413,7 +413,7 @@ class World:
     # -- properties --
 
     def violation(self, state: int) -> str:
-        """Return what is wrong in a state, nothing if all is well."""
+        """Return the violation in a state, or nothing if the state is valid."""
         shared = state & MASK
         found = self._shared_steps.get(shared)
         if found is None:
@@ -457,7 +457,7 @@ class World:
                 return f"broker {broker.number} may be elected without {texts(acknowledged)}"
         return ""
 
-    # -- for people --
+    # -- formatting --
 
     def changes(self, before: int, after: int) -> list[str]:
         """Return a line for each broker that a step changed."""
@@ -479,5 +479,5 @@ class World:
 
 
 def texts(log: Log) -> str:
-    """Return the records of a log in a few characters."""
+    """Return a short form of the records in a log."""
     return "[" + " ".join(map(str, log)) + "]"

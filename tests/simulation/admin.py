@@ -19,7 +19,7 @@ _SET = 0
 
 
 class Admin:
-    """See the module. Whether a request succeeds is no matter: the cluster has to stay right in any case."""
+    """Sends admin requests and ignores their results, because the cluster must stay correct either way."""
 
     def __init__(self, client: SimClient) -> None:
         self.client = client

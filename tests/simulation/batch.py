@@ -21,7 +21,7 @@ from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
 from strandline_broker.api.dispatch import build_registry
 from strandline_broker.wire import cold
 
-# What a schedule leaves behind is collected, mostly; a process does not live for ever all the same.
+# Garbage collection does not free everything that a schedule leaves behind, so worker processes are replaced regularly.
 _SCHEDULES_PER_PROCESS = 250
 COUNTED_FAULTS = ALL_FAULTS | frozenset(TRANSACTION_FAULTS)
 """What is done to clusters and clients, administration apart."""
@@ -29,7 +29,7 @@ COUNTED_FAULTS = ALL_FAULTS | frozenset(TRANSACTION_FAULTS)
 
 @dataclass(frozen=True)
 class Result:
-    """What one process tells of one schedule."""
+    """A worker process's report of one schedule."""
 
     seed: int
     mutant: str
@@ -42,7 +42,7 @@ class Result:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing contradicts the rules."""
+        """Whether no rule was violated."""
         return not self.violations
 
     @property
@@ -53,12 +53,12 @@ class Result:
 
     @property
     def operations(self) -> int:
-        """What clients did."""
+        """The clients' operations."""
         return sum(self.counts[name] for name in OPERATIONS)
 
     @property
     def faults(self) -> int:
-        """What was done to the cluster, administration apart."""
+        """The injected faults, without administration."""
         return sum(self.counts[f"fault {name}"] for name in sorted(COUNTED_FAULTS))
 
 
@@ -87,14 +87,14 @@ def _result(schedule: Schedule, mutant: str, *, halt: bool) -> Result:
 
 
 def run_mutant(name: str) -> Result:
-    """Run a mutant with the faults that show it."""
+    """Run a mutant with the faults that expose it."""
     mutant = MUTANTS[name]
     with mutant.applied():
         return _result(mutant.schedule, name, halt=True)
 
 
 def run_many(tasks: Iterable[tuple[int, str]], *, jobs: int) -> Iterator[Result]:
-    """Run many seeds (and mutants); results come as they are ready."""
+    """Run many seeds, optionally with mutants, and yield the results as they complete."""
     if jobs == 1:
         _prepare()
         yield from map(run_seed, tasks)
@@ -105,14 +105,14 @@ def run_many(tasks: Iterable[tuple[int, str]], *, jobs: int) -> Iterator[Result]
 
 
 def _prepare() -> None:
-    """Spare the collector what every process keeps: modules."""
+    """Exclude the imported modules from garbage collection."""
     cold.warm_up(build_registry().ranges)
     gc.collect()
     gc.freeze()
 
 
 def shrink(schedule: Schedule, note: Callable[[str], None]) -> tuple[Schedule, Verdict]:
-    """Leave out single steps as long as one of the same rules is still broken; return the smallest that fails.
+    """Remove single steps while one of the same rules is still violated, and return the smallest failing schedule.
 
     A schedule that passes is returned unchanged.
     """

@@ -65,9 +65,10 @@ REQUESTS = ("put segment", "put manifest", "put claim", "put page", "list", "get
 
 @dataclass
 class Trap:
-    """Springs at the request of a kind that comes after `skip` others.
+    """Triggers on a request of a given kind, after skipping `skip` of them.
 
-    `when`: before it is sent, after it was done but before its answer, or "late": it lands after its sender's fate.
+    `when` selects the moment: before the request is sent, between its execution and its response, or "late", which executes
+    the request after the fault has hit its sender.
     """
 
     request: str
@@ -78,7 +79,7 @@ class Trap:
 
 
 class Bucket:
-    """All objects. `on_stored` and `on_deleted` are told of each as soon as it is, or is gone."""
+    """All objects. `on_stored` and `on_deleted` are called as soon as an object is stored or deleted."""
 
     def __init__(self, loop: VirtualLoop, links: Links, rng: random.Random, journal: Journal) -> None:
         self.loop = loop
@@ -94,7 +95,7 @@ class Bucket:
         self._hosts: dict[str, _HostBucket] = {}
 
     def client(self, host: str, rng: random.Random) -> RetryingStore:
-        """Return what a process on `host` gets: it tries again by itself. `rng` is for its jitter."""
+        """Return a retrying store client for a process on `host`. `rng` provides its jitter."""
         return RetryingStore(self._of(host), RETRIES, rng=rng)
 
     def _of(self, host: str) -> _HostBucket:
@@ -105,9 +106,9 @@ class Bucket:
         return found
 
     def set_faults(self, hosts: Sequence[str], rates: Mapping[str, float], requests: str = "") -> None:
-        """Give each kind of fault (by the name of its `Kind`) its share of the requests of these hosts; none ends them.
+        """Set the probability of each fault, keyed by the name of its `Kind`, for these hosts. No rates means no faults.
 
-        `requests`: of those kinds only that begin like this.
+        `requests` limits the faults to the request kinds with that prefix.
         """
         for host in hosts:
             self._of(host).set_faults({Kind[name]: rate for name, rate in rates.items()}, requests)
@@ -119,12 +120,12 @@ class Bucket:
         return any(now < at and key.startswith(prefix) for key, at in retries)
 
     def heal(self) -> None:
-        """Let every request pass."""
+        """Remove all faults."""
         self.traps.clear()
         for host in self._hosts.values():
             host.set_faults({}, "")
 
-    # -- what is done --------------------------------------------------------------------------------------------------
+    # -- operations --
 
     def put(self, key: str, data: bytes, *, if_absent: bool) -> None:
         """Store an object. Raises ObjectExists."""
@@ -148,14 +149,14 @@ class Bucket:
         return [ObjectInfo(key, len(self.objects[key])) for key in keys]
 
     def delete(self, keys: Sequence[str]) -> None:
-        """Delete what is there."""
+        """Delete the objects that exist."""
         for key in keys:
             if self.objects.pop(key, None) is not None:
                 self._tell(key, lambda parsed: self.on_deleted and self.on_deleted(parsed))
 
     def _tell(self, key: str, tell: Callable[[ParsedKey], object]) -> None:
         if key.startswith(f"{PROBE_PREFIX}/"):
-            return  # brokers try at their start what the bucket can do
+            return  # brokers probe the bucket's capabilities at startup
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
@@ -163,7 +164,7 @@ class Bucket:
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:
-        """Return the trap that a request springs."""
+        """Return the trap that a request triggers."""
         if not self.traps:
             return None
         kind = kind_of(operation, key)
@@ -177,7 +178,7 @@ class Bucket:
 
 
 class _HostBucket(FaultyStore):
-    """The bucket as one host reaches it, in all lives of its broker."""
+    """One host's connection to the bucket, which survives restarts of its broker."""
 
     def __init__(self, way: _Way, rng: random.Random, loop: VirtualLoop) -> None:
         super().__init__(way)
@@ -194,7 +195,7 @@ class _HostBucket(FaultyStore):
         self.plan = _FaultsOf(random_faults, requests, self._note_retry_after) if rates else None
 
     async def close(self) -> None:
-        """Keep what is on its way: it lands although its sender is gone."""
+        """Do not cancel requests in flight, because they take effect even if their sender is gone."""
 
 
 class _FaultsOf:
@@ -215,7 +216,7 @@ class _FaultsOf:
 
 
 class _Way:
-    """See `ObjectStore`: what one host sends, and what it hears of that."""
+    """See `ObjectStore`. Carries one host's requests to the bucket and the responses back."""
 
     def __init__(self, bucket: Bucket, host: str, rng: random.Random) -> None:
         self._bucket = bucket
@@ -267,7 +268,7 @@ class _Way:
         trap = bucket.trap_for(operation, key) if process is not None else None
         if trap is not None and trap.when == "before":
             trap.spring(self._host)
-            # Who was killed here comes no further, and who was stopped goes on later.
+            # A sender that the trap killed stops here, and one that it paused continues later.
             await (loop.create_future() if process is not None and not process.alive else _turn(loop))
 
         def reply(outcome: T | ObjectStoreError) -> None:
@@ -293,7 +294,7 @@ class _Way:
 
         late = trap is not None and trap.when == "late"
         if late or links.is_cut(self._host, BUCKET_HOST):
-            # Lost, or on a way that takes long. Who asks waits for nothing.
+            # The request is lost or delayed, and its sender gets no response.
             if writes and (late or self._rng.random() < 0.5):
                 after_s = self._rng.uniform(0.1, MAX_LATE_S)
                 loop.call_later(after_s, lambda: arrive(late=True), context=bucket.context)
@@ -317,14 +318,14 @@ class _Way:
 
 
 async def _turn(loop: VirtualLoop) -> None:
-    """Let others run."""
+    """Yield to the event loop."""
     turn = loop.create_future()
     loop.call_soon(turn.set_result, None)
     await turn
 
 
 def kind_of(operation: str, key: str) -> str:
-    """Return what a request is about, one of REQUESTS or something of no interest."""
+    """Return the kind of a request. Only the kinds in REQUESTS are relevant."""
     if operation != "put":
         return operation
     parsed = parse_key(key)
@@ -332,7 +333,7 @@ def kind_of(operation: str, key: str) -> str:
 
 
 def short(key: str) -> str:
-    """Return a key as events show it."""
+    """Return the short form of a key for events."""
     parsed = parse_key(key)
     if parsed is None:
         return key

@@ -24,10 +24,10 @@ def check_history(journal: Journal) -> None:
 
 
 def check_offsets(journal: Journal) -> None:
-    """A group reads, of each partition, what was committed last, or something that was committed at the same time.
+    """Check that a group reads the last committed offset of each partition, or that of a concurrent commit.
 
-    A coordinator that had a successor and could not know may have told what was committed before: a leader that nothing can
-    reach serves stale reads, which is the price of invariant 3, and Kafka's. Those are counted.
+    A deposed coordinator that cannot know of its successor may return an older offset. An isolated leader serves stale
+    reads, as in Kafka, which is the price of invariant 3. Such reads are only counted.
     """
     for partition, reads in sorted(journal.committed.items()):
         commits = journal.commits.get(partition, [])
@@ -40,9 +40,9 @@ def check_offsets(journal: Journal) -> None:
 
 
 def check_lookups(journal: Journal) -> None:
-    """The first record that is not before a time: it is what was told, and no record before it is that late.
+    """Check that each timestamp lookup returned the first record at or after that time.
 
-    A leader that had a successor may not know the newest records, and of records that were deleted since nothing is asked.
+    A deposed leader may lack the newest records, and records that were deleted since the lookup are not checked.
     """
     for lookup in journal.lookups:
         problem = "" if lookup.stale else _misled(journal, lookup)
@@ -66,8 +66,8 @@ def _misled(journal: Journal, lookup: Lookup) -> str:
 
 
 def _explain(read: Committed, commits: Iterable[Commit]) -> tuple[str, bool]:
-    """Return why no order of the commits explains what was read, empty if one does; and whether it was there once."""
-    # Nothing committed is the value that was there before all commits.
+    """Return why no order of the commits explains a read (empty if one does), and whether that value was ever committed."""
+    # The initial value, before all commits, is "no offset".
     candidates = [c for c in commits if c.offset == read.offset and c.started < read.ended]
     if read.offset < 0:
         candidates = [Commit(read.offset, 0.0, 0.0)]

@@ -22,7 +22,7 @@ Build = Callable[[int, str], bytes]
 
 
 class SimClient:
-    """One client. `bootstrap` are the addresses of all brokers, live or not."""
+    """One client. `bootstrap` holds the addresses of all brokers, including those that are down."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class SimClient:
         opened = await FrameChannel.connect(self._network, *address)
         other = self._channels.get(address)
         if other is not None and not other.closed:
-            opened.close()  # somebody was faster
+            opened.close()  # another task connected first
             return other
         self._channels[address] = opened
         return opened
@@ -78,7 +78,7 @@ class SimClient:
         return build(self._correlation_id, self.name)
 
     async def ask(self, broker: int, build: Build, timeout_s: float = REQUEST_TIMEOUT_S) -> bytes:
-        """Send one request and return its answer. Raises ChannelClosed."""
+        """Send one request and return its response. Raises ChannelClosed."""
         channel = await self.channel(broker)
         return await channel.ask(self.frame(build), timeout_s)
 
@@ -88,7 +88,7 @@ class SimClient:
         return await channel.ask(self.frame(build), timeout_s)
 
     async def refresh(self) -> None:
-        """Ask for metadata once; concurrent callers share the request. Failures leave it as it was."""
+        """Request metadata once. Concurrent callers share the request, and a failure leaves the metadata unchanged."""
         task = self._refreshing
         if task is None or task.done():
             task = self._refreshing = self.loop.create_task(self._refresh())
@@ -110,6 +110,6 @@ class SimClient:
                 self.leaders[partition] = leader
 
     def leader(self, partition: TopicPartition) -> Leader | None:
-        """Return the leader with the highest epoch that any broker named, None where there is none."""
+        """Return the leader with the highest epoch that any broker has reported, or None."""
         found = self.leaders.get(partition)
         return found if found is not None and found.broker >= 0 else None

@@ -43,12 +43,12 @@ BROKER_SETTINGS = {
 }
 
 
-# How often it is looked whether brokers are missing or too many.
+# The interval at which the number of running brokers is reconciled.
 _SUPERVISION_S = 0.5
 
 
 class ControllerHost:
-    """A machine for controllers. Its process may be killed, paused, and started anew."""
+    """A machine for controllers. Its process can be killed, paused and restarted."""
 
     def __init__(self, cluster: Cluster, number: int, rng: random.Random) -> None:
         self.cluster = cluster
@@ -85,7 +85,7 @@ class ControllerHost:
         await self.controller.run()
 
     def kill(self) -> None:
-        """End the process."""
+        """Kill the process."""
         process, self.process = self.process, None
         if process is not None:
             self.cluster.journal.event(f"{process.name} ends")
@@ -95,7 +95,7 @@ class ControllerHost:
 
 
 class Cluster:
-    """See the module. Everything random comes from `rng`, in an order that the schedule alone decides."""
+    """The simulated cluster. All randomness comes from `rng`, in an order that depends only on the schedule."""
 
     def __init__(
         self, loop: VirtualLoop, journal: Journal, rng: random.Random, *, machines: int, brokers: int
@@ -146,10 +146,10 @@ class Cluster:
         return store
 
     def admin_store(self) -> MemoryStore:
-        """Return a client of the store that nothing gets in the way of."""
+        """Return a client of the store that no fault affects."""
         return MemoryStore(self.server)
 
-    # -- brokers that come and go ----------------------------------------------------------------------------------------
+    # -- scaling --
 
     async def scale(self, brokers: int) -> None:
         """Change the number of brokers, as `kubectl scale` does."""
@@ -159,7 +159,7 @@ class Cluster:
         await store.patch_if(CLUSTER, self.name, uid=obj["metadata"]["uid"], tests=[], operations=[operation])
 
     def supervise(self) -> None:
-        """Run as many brokers as there should be, as Kubernetes does: it sees the truth, and is never down."""
+        """Keep the desired number of brokers running, like a Kubernetes that is never stale or unavailable."""
         self._supervisor = self.loop.create_task(self._supervise(), context=self.context)
 
     async def _supervise(self) -> None:
@@ -182,7 +182,7 @@ class Cluster:
             await asyncio.sleep(_SUPERVISION_S)
 
     async def _remove(self, node: Node) -> None:
-        """End a broker for good; its volume is kept, or not."""
+        """Remove a broker permanently, with or without its volume."""
         node.in_use = False
         await node.stop()
         node.kill()
@@ -190,7 +190,7 @@ class Cluster:
             node.wipe()
 
     def unfinished(self) -> list[str]:
-        """Return what is missing until as many brokers run as there should be."""
+        """Describe the scaling work that remains."""
         running, wanted, state = sum(node.in_use for node in self.nodes), self._wanted(), self._state()
         found = [f"{running} brokers instead of {wanted}"] if running != wanted else []
         if state is not None and state.leaving:
@@ -206,21 +206,21 @@ class Cluster:
         return int(obj["spec"]["replicas"])
 
     def set_store_away(self, *, away: bool) -> None:
-        """Let the store go or come back; watches end when it goes."""
+        """Make the store unavailable or available again. An outage ends all watches."""
         self.store_faults.away = away
         if away:
             for store in self.stores.values():
                 store.end_watches(Unavailable("the cluster store is away"))
 
     def process_ended(self, node: Node) -> None:
-        """Tell the controllers, if there is somebody who does: a kubelet knows before it starts a successor."""
+        """Notify the controllers of an exit, if that is enabled. A kubelet sees an exit before it starts a successor."""
         if self.tells_of_ends:
             for host in self.controllers:
                 if host.process is not None and host.controller is not None and not host.process.paused:
                     self.loop.call_soon(host.controller.process_ended, node.id, context=host.process.context)
 
     async def create(self, replicas: int, config: dict[str, str], *, flush: str = "Fsync") -> None:
-        """Make the Cluster object."""
+        """Create the Cluster object."""
         spec: dict[str, Any] = {"replicas": replicas, "config": config, "flush": flush}
         if self.bucket is not None:
             spec["tiering"] = {"bucket": "s3://simulated"}
@@ -237,7 +237,7 @@ class Cluster:
         await self.admin_store().create(TOPIC, new_object(TOPIC, name, spec))
 
     def partition_sets(self) -> list[PartitionSet]:
-        """Return the truth of the store."""
+        """Return the PartitionSets directly from the store."""
         objects, _ = self.server.list_objects("PartitionSet")
         return [PartitionSet.from_object(obj) for obj in objects]
 
@@ -254,7 +254,7 @@ class Cluster:
 
 
 class _StoreEnd:
-    """Closes the store's client of a process that ended."""
+    """Closes the store client of a process that has exited."""
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store

@@ -27,7 +27,7 @@ _REMEMBERED = 100
 
 
 class ColdReader:
-    """See the module. `epoch_of` says which leader epoch of a partition the store knows."""
+    """A consumer of old records. `epoch_of` returns a partition's leader epoch in the store."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class ColdReader:
     async def _look_up(
         self, partition: TopicPartition, timestamp: int
     ) -> tuple[Leader, messages.FoundOffset] | None:
-        """Ask the leader for an offset; None if it cannot say now."""
+        """Look up an offset at the leader. Return None if the leader cannot serve the request now."""
         client, journal = self.client, self.client.journal
         leader = client.leader(partition)
         if leader is None:

@@ -24,7 +24,7 @@ _CORRUPT = int(ErrorCode.CORRUPT_MESSAGE)
 
 @dataclass(slots=True)
 class Position:
-    """Where a consumer is in one partition. `reader` names one run without jumps for the checkers."""
+    """A consumer's position in one partition. `reader` identifies one run without seeks for the checkers."""
 
     partition: TopicPartition
     reader: str
@@ -49,13 +49,13 @@ class Follower:
         """Whether only records of committed transactions are asked for (`TransactionFollower`)."""
 
     def assign(self, partitions: dict[TopicPartition, int]) -> None:
-        """Follow these partitions from these offsets."""
+        """Consume these partitions from these offsets."""
         self.positions = {}
         for partition, offset in partitions.items():
             self._begin(Position(partition, ""), offset)
 
     def seek(self, position: Position, offset: int) -> None:
-        """Begin a new run elsewhere."""
+        """Begin a new run at another offset."""
         self._begin(position, offset)
 
     def _begin(self, position: Position, offset: int) -> None:
@@ -112,7 +112,7 @@ class Follower:
         for fetched in messages.read_fetched(answer):
             position, leader, offset, reader = asked[fetched.topic, fetched.partition]
             if position.reader != reader:
-                continue  # it jumped meanwhile
+                continue  # the consumer has seeked since the request
             if fetched.error:
                 self._note_error(position, fetched, leader)
                 refresh = True
@@ -138,7 +138,7 @@ class Follower:
             self.seek(position, max(0, fetched.log_start))
 
     def _note_high_watermark(self, position: Position, fetched: Fetched, leader: Leader) -> None:
-        """Within one leader epoch the high watermark never falls."""
+        """Check that the high watermark never decreases within a leader epoch."""
         if leader.epoch != position.epoch:
             position.epoch = leader.epoch
             position.high_watermark = fetched.high_watermark
@@ -176,7 +176,7 @@ class Follower:
 
 
 class Consumer:
-    """Follows all partitions of some topics without a group and jumps to random places now and then."""
+    """Consumes all partitions of some topics without a group, and occasionally seeks to a random offset."""
 
     def __init__(self, client: SimClient, partitions: list[TopicPartition], *, seek_chance: float) -> None:
         self.client = client

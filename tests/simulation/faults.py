@@ -25,7 +25,7 @@ _USUAL_CAPACITY = 1 << 40
 
 
 class Faults:
-    """See the module. Every step runs in a task of its own; `heal` ends them all."""
+    """Runs each step of a schedule in its own task. `heal` cancels them all."""
 
     def __init__(self, cluster: Cluster, admin: Admin, probes: Probes, clients: list[str]) -> None:
         self.cluster = cluster
@@ -72,7 +72,7 @@ class Faults:
         }
 
     async def run(self, steps: tuple[Step, ...]) -> None:
-        """Do every step at its time."""
+        """Execute every step at its scheduled time."""
         loop = self.cluster.loop
         for step in steps:
             await asyncio.sleep(max(0.0, step.at - loop.time()))
@@ -81,7 +81,7 @@ class Faults:
             self._tasks.append(loop.create_task(self.actions[step.kind](step.details)))
 
     async def heal(self) -> None:
-        """Undo everything: no fault is left, and everybody is started."""
+        """Undo all faults and start every process."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -116,7 +116,7 @@ class Faults:
         self.journal.event("-- healed")
 
     def failures(self) -> list[BaseException]:
-        """Return what went wrong in the faults themselves."""
+        """Return the exceptions that the fault tasks themselves raised."""
         return [
             error
             for task in self._tasks
@@ -178,13 +178,13 @@ class Faults:
             process.resume()
 
     async def _clock(self, details: dict[str, Any]) -> None:
-        # Never off by more than an hour: such a broker rightly refuses what its clients write, as of the future
-        # (`message.timestamp.after.max.ms`).
+        # The clock is never off by more than an hour, because the broker would then correctly reject its clients'
+        # timestamps (`message.timestamp.after.max.ms`).
         clock = self._node(details).clock
         clock.jump_ms = max(-CLOCK_OFF_MS, min(clock.jump_ms + details["ms"], CLOCK_OFF_MS))
 
     async def _fall_behind(self, nodes: list[Node], stall_s: float) -> None:
-        """Let disks be slow for a moment, so that something is not synced when the power goes."""
+        """Slow the disks down briefly, so that some data is unsynced when the power fails."""
         if stall_s:
             for node in nodes:
                 node.speed.stall_s = stall_s
@@ -326,7 +326,7 @@ class Faults:
             second.kill()
 
     async def _blackout(self, details: dict[str, Any]) -> None:
-        """Start brokers anew while the store is away; they come back before it does."""
+        """Restart brokers during a store outage. They come back before the store does."""
         cluster = self.cluster
         cluster.set_store_away(away=True)
         cluster.loop.call_later(details["lasts"] + 1.5, lambda: cluster.set_store_away(away=False))
@@ -353,7 +353,7 @@ class Faults:
         bucket.set_faults(details["hosts"], {})
 
     async def _trap(self, details: dict[str, Any]) -> None:
-        """Wait until a broker asks for something, and let what is to befall it befall it there and then."""
+        """Wait until a broker sends a matching request, and inject the fault at that moment."""
         bucket = self.cluster.bucket
         assert bucket is not None, "a schedule that tiers"
         sprung: asyncio.Future[Node] = self.cluster.loop.create_future()
@@ -414,7 +414,7 @@ class Faults:
             node.start()
 
     async def _unclean(self, details: dict[str, Any]) -> None:
-        """Leave a leader alone with what it takes, then take it away: who lacks that leads."""
+        """Isolate a leader while it accepts records, then stop it, so that a replica without those records is elected."""
         cluster = self.cluster
         node = self._leader_of(details["topic"])
         if node is None:

@@ -14,7 +14,7 @@ _unpack_length = struct.Struct(">i").unpack_from
 
 
 class ChannelClosed(Exception):  # noqa: N818 - it names what happened
-    """The connection is gone; whether open requests were handled is unknown."""
+    """The connection was closed. The outcome of outstanding requests is unknown."""
 
 
 class FrameChannel:
@@ -37,9 +37,9 @@ class FrameChannel:
             raise ChannelClosed(str(error)) from error
 
     def send(self, frame: bytes) -> asyncio.Future[bytes]:
-        """Send a request (length prefix included); the future gets its answer, without a length prefix.
+        """Send a request with its length prefix, and return a future for the response without its prefix.
 
-        Raises ChannelClosed, as does the future.
+        Both this method and the future can raise ChannelClosed.
         """
         if self.closed:
             raise ChannelClosed("the connection is closed")
@@ -53,7 +53,7 @@ class FrameChannel:
         return future
 
     async def ask(self, frame: bytes, timeout_s: float) -> bytes:
-        """Send and wait. A request that takes too long ends the connection. Raises ChannelClosed."""
+        """Send a request and wait for its response. A timeout closes the connection. Raises ChannelClosed."""
         future = self.send(frame)
         timer = self._loop.call_later(timeout_s, self.close)
         try:
@@ -62,7 +62,7 @@ class FrameChannel:
             timer.cancel()
 
     def close(self) -> None:
-        """Hang up; what waits ends with ChannelClosed."""
+        """Close the connection. Outstanding requests fail with ChannelClosed."""
         if self.closed:
             return
         self.closed = True
@@ -71,7 +71,7 @@ class FrameChannel:
         for future in waiting:
             if not future.done():
                 future.set_exception(ChannelClosed("the connection was closed"))
-                future.exception()  # an answer nobody waits for any more is no error
+                future.exception()  # mark the exception as retrieved, because the caller may be gone
 
     def _on_readable(self) -> None:
         try:

@@ -38,7 +38,7 @@ _REBALANCE = int(ErrorCode.REBALANCE_IN_PROGRESS)
 
 
 class Rejoin(Exception):  # noqa: N818 - it says what to do
-    """This membership is over; join again, perhaps elsewhere, perhaps as somebody new."""
+    """The membership has ended. The member must rejoin, possibly at another coordinator or with a new id."""
 
 
 class GroupMember:
@@ -47,7 +47,7 @@ class GroupMember:
     def __init__(
         self, client: SimClient, group: str, partitions: list[TopicPartition], unaware: Callable[[int], bool]
     ) -> None:
-        """`unaware` says of a broker whether it takes itself for the coordinator and is wrong."""
+        """`unaware` returns whether a broker wrongly believes that it is the coordinator."""
         self.client = client
         self._unaware = unaware
         self.group = group
@@ -60,7 +60,7 @@ class GroupMember:
         self._committed: dict[int, int] = {}
 
     async def run(self) -> None:
-        """Be a member until the client's process ends."""
+        """Take part in the group until the client's process ends."""
         client = self.client
         await client.refresh()
         while True:
@@ -76,7 +76,7 @@ class GroupMember:
         return await self.client.ask(self._coordinator, build, timeout_s)
 
     def _check(self, error: int) -> None:
-        """Raise for everything that ends this membership."""
+        """Raise for every error that ends this membership."""
         if not error:
             return
         self.client.journal.count(f"group error {error}")
@@ -130,7 +130,7 @@ class GroupMember:
         await self._take_over(indexes)
 
     async def _take_over(self, indexes: list[int]) -> None:
-        """Go on where the group's commits say."""
+        """Resume at the group's committed offsets."""
         client = self.client
         if not indexes:
             self._follower.assign({})
@@ -173,7 +173,7 @@ class GroupMember:
                 raise Rejoin
 
     async def _beat(self) -> int:
-        """Say that this member lives; return the error."""
+        """Send a heartbeat and return its error code."""
         return messages.read_error(
             await self._ask(
                 lambda cid, name: messages.heartbeat(cid, name, self.group, self._generation, self._member)

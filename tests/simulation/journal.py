@@ -21,7 +21,7 @@ OPERATIONS = ("produce requests", "acks=1 requests", "fetch requests", "commits"
 
 @dataclass(slots=True)
 class Commit:
-    """A commit of a group's offset: when it was sent, when it was acknowledged (None: unknown), and the offset."""
+    """An offset commit, with its send time and its acknowledgement time (None if the outcome is unknown)."""
 
     offset: int
     started: float
@@ -30,9 +30,9 @@ class Commit:
 
 @dataclass(slots=True)
 class Committed:
-    """An offset that a group was told: its request and its answer in time.
+    """An offset that a group fetched, with the times of the request and the response.
 
-    `unaware`: by a coordinator that had a successor and could not know.
+    `unaware` means that the coordinator had been deposed and could not know that.
     """
 
     offset: int
@@ -43,10 +43,10 @@ class Committed:
 
 @dataclass(slots=True)
 class Lookup:
-    """An offset that was looked up by the time of a record.
+    """An offset lookup by the timestamp of a record.
 
-    `seen`: the offset of a record of this time; `offset`, `found_timestamp`: what the leader said, -1 for nothing. `stale`:
-    by a leader that had a successor.
+    `seen` is the offset of a record with that timestamp. `offset` and `found_timestamp` are the leader's result, or -1.
+    `stale` means that the leader had been deposed.
     """
 
     partition: TopicPartition
@@ -59,7 +59,7 @@ class Lookup:
 
 @dataclass(slots=True)
 class Violation:
-    """A contradiction: the rule that was broken, and how."""
+    """A violated rule and the details."""
 
     at: float
     rule: str
@@ -71,7 +71,7 @@ class Violation:
 
 @dataclass
 class Journal:
-    """See the module. `time` is the loop's clock; with `show` every event is shown as it happens."""
+    """The record of one run. `time` is the loop's clock. With `show`, every event is printed as it happens."""
 
     time: Callable[[], float]
     show: Callable[[str], None] | None = None
@@ -103,23 +103,23 @@ class Journal:
     _labels: dict[bytes, str] = field(default_factory=dict)
 
     def event(self, text: str) -> None:
-        """Note something for the trace."""
+        """Record an event for the trace."""
         line = f"{self.time():10.6f} {text}"
         self.events.append(line)
         if self.show is not None:
             self.show(line)
 
     def count(self, what: str, number: int = 1) -> None:
-        """Count something for the summary."""
+        """Increment a counter of the summary."""
         self.counts[what] += number
 
     @property
     def operations(self) -> int:
-        """What clients did so far."""
+        """The clients' operations so far."""
         return sum(self.counts[name] for name in OPERATIONS)
 
     def violation(self, rule: str, text: str) -> None:
-        """Note a contradiction."""
+        """Record a violation."""
         self.counts[f"violation: {rule}"] += 1
         if len(self.violations) < MAX_EXAMPLES:
             found = Violation(self.time(), rule, text)
@@ -147,9 +147,10 @@ class Journal:
     # -- observations --
 
     def committed_end(self, partition: TopicPartition) -> int:
-        """Return up to where a group is known to have committed: by an answer, or because a later member went on there.
+        """Return a group's highest known commit, from a response or from the offset at which a later member resumed.
 
-        The answer to a commit may have been lost, and who goes on at the end of the log has nothing more to commit.
+        The second source is needed because the response to a commit may be lost, and a member that resumes at the log end
+        has nothing more to commit.
         """
         answered = (commit.offset for commit in self.commits.get(partition, ()) if commit.ended is not None)
         read = (found.offset for found in self.committed.get(partition, ()))
@@ -169,11 +170,11 @@ class Journal:
         self.history.sends.append(Send(key, self.number_of(partition), self.time()))
 
     def acked(self, partition: TopicPartition, key: Key, offset: int) -> None:
-        """Note an acknowledgement with acks=all; -1 where the offset is only concluded."""
+        """Record an `acks=all` acknowledgement. The offset is -1 if the client only inferred the acknowledgement."""
         self.history.acks.append(Ack(key, self.number_of(partition), offset, self.time()))
 
     def polled(self, reader: str, partition: TopicPartition, offset: int, value: bytes) -> None:
-        """Note a record that a consumer got, and compare it with what others got there."""
+        """Record a consumed record, and compare it with what other consumers read at that offset."""
         number = self.number_of(partition)
         known = self.seen.setdefault((number, offset), value)
         if known != value:
@@ -187,6 +188,6 @@ def value_of(key: Key) -> bytes:
 
 
 def parse_value(value: bytes) -> Key | None:
-    """Return whose record it is, None for nobody's."""
+    """Return the identity of the record with this value, or None if no producer sent it."""
     producer, slash, number = value.decode("utf-8", "replace").partition("/")
     return Key(producer, int(number)) if slash and number.isdigit() else None

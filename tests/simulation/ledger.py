@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 
 class BatchSize(NamedTuple):
-    """What retention has to know of a batch: the offset behind it, its bytes, and its highest timestamp (ms)."""
+    """The data that retention needs about a batch: its end offset, its size, and its highest timestamp in ms."""
 
     next_offset: int
     size: int
@@ -44,7 +44,7 @@ class BatchSize(NamedTuple):
 
 
 class Ledger:
-    """See the module. Topics are identified by `Journal.label`. No rule applies to a purged topic."""
+    """Checks the bucket's history. Topics are identified by `Journal.label`, and no rule applies to a purged topic."""
 
     def __init__(self, journal: Journal, bucket: Bucket) -> None:
         self.journal = journal
@@ -55,7 +55,7 @@ class Ledger:
         """Told of a partition that has a new highest manifest."""
         self._manifests: dict[TopicPartition, dict[ManifestName, Manifest]] = defaultdict(dict)
         self._released: dict[TopicPartition, dict[int, bytes]] = defaultdict(dict)
-        # What the highest manifest of each partition names, itself or in its pages.
+        # The objects that the highest manifest of each partition references, directly or through its pages.
         self._named: dict[TopicPartition, set[Name]] = {}
         self._keys: dict[TopicPartition, ParsedKey] = {}
         self._batches: dict[TopicPartition, dict[int, BatchSize]] = defaultdict(dict)
@@ -68,7 +68,7 @@ class Ledger:
         return [partition for partition, manifests in self._manifests.items() if manifests]
 
     def truth(self, partition: TopicPartition) -> Manifest | None:
-        """Return the highest manifest of a partition; None while there is none."""
+        """Return the highest manifest of a partition, or None if there is none."""
         manifests = self._manifests.get(partition)
         return manifests[max(manifests)] if manifests else None
 
@@ -122,7 +122,7 @@ class Ledger:
             self.note(partition, data[: footer.log_bytes], name)
 
     def entries(self, partition: TopicPartition) -> list[Entry]:
-        """Return the entries of the highest manifest, having checked that all they name is there."""
+        """Return the entries of the highest manifest, after checking that all their objects exist."""
         truth = self.truth(partition)
         if truth is None:
             return []
@@ -172,7 +172,7 @@ class Ledger:
     # -- records -------------------------------------------------------------------------------------------------------
 
     def note(self, partition: TopicPartition, log: bytes, what: object) -> None:
-        """Take note of committed batches, and compare them with what is known of them."""
+        """Record committed batches, and compare them with earlier observations."""
         number = self.journal.number_of(partition)
         seen, times = self.journal.seen, self.journal.times
         for at, header in iter_batches(log):
@@ -191,7 +191,7 @@ class Ledger:
                         f"{partition} offset {record.offset} is {known!r}, and {value!r} in {what}",
                     )
 
-    # -- where logs begin ----------------------------------------------------------------------------------------------
+    # -- log start offsets --
 
     def begins_here(self, partition: TopicPartition, offset: int, who: str) -> None:
         """Check that a replica may lack all records below `offset`."""
@@ -211,7 +211,7 @@ class Ledger:
         now_ms: int,
         uncommitted_bytes: int,
     ) -> None:
-        """Check that a leader has a reason to let a log begin at `offset`; `now_ms` is its clock."""
+        """Check that a leader has a reason to request the log start offset `offset`. `now_ms` is the leader's clock."""
         starts = self.journal.log_starts
         if offset <= starts[partition]:
             return
@@ -250,9 +250,9 @@ class Ledger:
             )
 
     def releases(self, partition: TopicPartition, offset: int) -> None:
-        """Keep what a leader lets replicas give up below `offset`: no election may lose it any more, clean or not."""
+        """Record the values that a leader releases below `offset`. Not even an unclean election may lose them."""
         log_start = self.journal.log_starts[partition]
-        # All there is: who was replaced may release late what it may release, and less than its successor did.
+        # Read everything, because a deposed leader may release late, and less than its successor has released.
         values = self.read(partition, log_start, MAX_OFFSET)
         missing = next((one for one in range(log_start, offset) if one not in values), None)
         if missing is not None:
@@ -261,7 +261,7 @@ class Ledger:
         self._released[partition].update({one: value for one, value in values.items() if one < offset})
 
     def holds_released(self, partition: TopicPartition, values: dict[int, bytes]) -> None:
-        """Check that these values of a whole log are those that were released before."""
+        """Check that the values of a whole log match those that were released earlier."""
         log_start = self.journal.log_starts[partition]
         for offset, value in self._released[partition].items():
             if offset >= log_start and values.get(offset) != value:

@@ -27,8 +27,8 @@ from typing import Any, Protocol, TypeVar
 T = TypeVar("T")
 
 MAX_STEPS_PER_INSTANT = 100_000
-# Time passes between any two timers and while code runs, as it does in life: a wait that a rounding made too short must
-# not last for ever.
+# Time advances slightly between any two timers and while code runs, as it does in reality. Otherwise a wait that was
+# rounded down could repeat forever.
 _TICK_S = 1e-6
 _TURN_S = 1e-7
 
@@ -38,11 +38,11 @@ class Deadlock(Exception):  # noqa: N818 - it names what happened
 
 
 class Halted(Exception):  # noqa: N818 - it names what happened
-    """Somebody called `halt`."""
+    """`halt` was called."""
 
 
 class Livelock(Exception):  # noqa: N818 - it names what happened
-    """Callbacks run on and on while no time passes."""
+    """Callbacks keep running while the clock does not advance."""
 
 
 class OutOfTime(Exception):  # noqa: N818 - it names what happened
@@ -50,15 +50,15 @@ class OutOfTime(Exception):  # noqa: N818 - it names what happened
 
 
 class Ending(Protocol):
-    """What is told of the end of a process: networks, disks."""
+    """A resource that is notified when a process dies, such as a network or a disk."""
 
     def process_ended(self, process: Process) -> None:
-        """Cut off everything that `process` held."""
+        """Release everything that `process` held."""
         ...
 
 
 class Process:
-    """Something that can be killed or paused as a whole. `name` is unique among the living."""
+    """A simulated process, which can be killed or paused as a whole. `name` is unique among live processes."""
 
     __slots__ = ("_endings", "alive", "backlog", "context", "kept", "loop", "name", "paused")
 
@@ -79,7 +79,7 @@ class Process:
 
     @property
     def ready(self) -> bool:
-        """Whether it may run now."""
+        """Whether the process may run now."""
         return self.alive and not self.paused
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
@@ -89,11 +89,11 @@ class Process:
         return task
 
     def on_end(self, ending: Ending) -> None:
-        """Tell `ending` when this process is killed."""
+        """Notify `ending` when this process is killed."""
         self._endings.append(ending)
 
     def kill(self) -> None:
-        """End it here and now: no callback of it runs any more."""
+        """Kill the process immediately. None of its callbacks runs afterwards."""
         if not self.alive:
             return
         self.alive = False
@@ -103,11 +103,11 @@ class Process:
             ending.process_ended(self)
 
     def pause(self) -> None:
-        """Stop it as SIGSTOP does: what becomes due waits."""
+        """Pause the process as SIGSTOP does. Callbacks that become due are held back."""
         self.paused = True
 
     def resume(self) -> None:
-        """Let everything that waited run, in its order."""
+        """Run the held callbacks in their original order."""
         if self.paused:
             self.paused = False
             backlog, self.backlog = self.backlog, []
@@ -119,7 +119,7 @@ _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("proce
 
 
 def current_process() -> Process | None:
-    """Return the process whose code runs now, None outside of all."""
+    """Return the process whose code is running, or None outside all processes."""
     return _process.get()
 
 
@@ -142,7 +142,7 @@ def process_on_event_loop() -> Process | None:
 
 
 class Turn(asyncio.TimerHandle):
-    """A callback that waits for its turn, with or without a time: what `asyncio.Handle` is, made in a third of the time."""
+    """A scheduled callback or timer. It replaces `asyncio.Handle` and takes a third of the time to create."""
 
     __slots__ = ()
     _callback: Callable[..., object]
@@ -158,7 +158,7 @@ class Turn(asyncio.TimerHandle):
         context: contextvars.Context,
         when: float,
     ) -> None:
-        # All that the base class would do more serves asyncio's debug mode.
+        # The rest of the base class's initialization only serves asyncio's debug mode.
         self._callback = callback
         self._args = args
         self._context = context
@@ -169,15 +169,15 @@ class Turn(asyncio.TimerHandle):
         return f"<Turn of {self._callback!r} at {self._when:.6f}>"
 
     def cancel(self) -> None:
-        """Let it not run; a timer stays where it is and is dropped when its time comes."""
+        """Cancel the callback. A timer stays queued and is dropped when it is due."""
         self._cancelled = True
         self._args = ()
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """See the module. `limit_s` is the virtual time at which `OutOfTime` ends the run.
+    """An event loop on virtual time. At the virtual time `limit_s`, it raises `OutOfTime`.
 
-    With a `rng` timers of one instant run in random order, otherwise in the order of their making.
+    With an `rng`, timers with the same deadline run in random order, otherwise in order of creation.
     """
 
     def __init__(self, *, rng: random.Random | None = None, limit_s: float = 3600.0) -> None:
@@ -197,7 +197,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.set_exception_handler(lambda loop, context: self.failures.append(context))
 
     def time(self) -> float:
-        """Return the virtual seconds since the loop was made."""
+        """Return the virtual seconds since the loop was created."""
         return self._now
 
     def call_at(  # type: ignore[override]  # typeshed's way to say the same
@@ -207,7 +207,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Schedule for a virtual time; one in the past is now, or as soon as time allows."""
+        """Schedule a callback for a virtual time. A time in the past means as soon as possible."""
         turn = Turn(callback, args, context if context is not None else contextvars.copy_context(), when)
         self._made += 1
         tie = self._rng.random() if self._rng is not None else 0.0
@@ -228,7 +228,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def call_soon(  # type: ignore[override]  # typeshed's way to say the same
         self, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
-        """Schedule behind everything that is ready."""
+        """Schedule a callback after all those that are ready."""
         turn = Turn(callback, args, context if context is not None else contextvars.copy_context(), self._now)
         self._ready.append(turn)
         return turn
@@ -238,7 +238,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def run_in_executor(  # type: ignore[override]  # typeshed's way to say the same
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Do work for `asyncio.to_thread` at once; pools are simulated (`seams.SimThreads`), and take their time."""
+        """Run the job of `asyncio.to_thread` immediately. Only simulated pools (`seams.SimThreads`) take virtual time."""
         if executor is not None:
             return super().run_in_executor(executor, func, *args)
         future: asyncio.Future[T] = self.create_future()
@@ -251,15 +251,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return future
 
     def halt(self) -> None:
-        """End the run as soon as the present callback is over: `simulate` raises Halted."""
+        """End the run after the current callback. `simulate` then raises Halted."""
         self._halted = True
 
     def run_again(self, handles: list[Turn]) -> None:
-        """Put handles that were held back where they can run."""
+        """Queue handles that were held back."""
         self._ready.extend(handles)
 
     def _run_once(self) -> None:
-        """Run all there is until somebody stops the loop: asking `BaseEventLoop` after every instant costs too much."""
+        """Run callbacks until the loop is stopped, because returning to `BaseEventLoop` after every instant is too slow."""
         ready = self._ready
         while True:
             if self._halted:
@@ -294,7 +294,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 return
 
     def _pass_time(self) -> None:
-        """Let the next timer be due. Raises Deadlock, OutOfTime."""
+        """Advance the clock to the next timer. Raises Deadlock or OutOfTime."""
         heap = self._heap
         while heap and heap[0][3]._cancelled:
             heapq.heappop(heap)
@@ -311,10 +311,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         raise AssertionError("there is no selector")
 
     def _write_to_self(self) -> None:
-        """There is nobody to wake."""
+        """Do nothing, because the loop never sleeps."""
 
     def close(self) -> None:
-        """Forget everything that is scheduled."""
+        """Drop all scheduled callbacks."""
         self._heap.clear()
         super().close()
 
@@ -333,10 +333,10 @@ def simulate(main: Callable[[VirtualLoop], Coroutine[Any, Any, T]], loop: Virtua
 
 @contextlib.contextmanager
 def no_collections() -> Iterator[None]:
-    """Let the garbage collector sleep, then have it collect those who never ended.
+    """Disable the garbage collector during the block, then collect the unfinished coroutines.
 
-    What it finalizes, and when, would depend on more than the seed. Afterwards nothing outside may refer to that world:
-    its coroutines object to ending then, which interests nobody.
+    During a run, the timing of finalizers would depend on more than the seed. After the block, nothing may refer to the
+    simulation's objects. Errors from finalizing its coroutines are irrelevant.
     """
     enabled = gc.isenabled()
     gc.disable()
@@ -347,8 +347,10 @@ def no_collections() -> Iterator[None]:
         disabled_level = logging.root.manager.disable
         logging.disable()  # a coroutine may log the error that its finalization raises
         try:
-            # A coroutine that objects to its end survives one collection: the next one takes it.
-            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # one that never began
+            # A coroutine that ignores GeneratorExit survives one collection, so a second one is needed.
+            with warnings.catch_warnings(
+                action="ignore", category=RuntimeWarning
+            ):  # a coroutine that was never started
                 gc.collect()
         finally:
             logging.disable(disabled_level)

@@ -13,7 +13,7 @@ def main(first: int, end: int) -> int:
         source_pkgs=["strandline_broker", "strandline_operator"], data_file=None
     )
     measuring.start()
-    # Only now: definitions count as lines that ran.
+    # Import only now, so that definitions count as executed lines.
     run_seed = importlib.import_module("tests.simulation.batch").run_seed
     failed = [seed for seed in range(first, end) if not run_seed((seed, "")).ok]
     measuring.stop()

@@ -30,7 +30,7 @@ _FETCHED = struct.Struct(">ihqqq").unpack_from
 
 
 class Reader:
-    """Reads an answer, after its correlation id, from front to back."""
+    """Reads a response sequentially, starting after its correlation id."""
 
     __slots__ = ("data", "position")
 
@@ -39,7 +39,7 @@ class Reader:
         self.position = 4
 
     def number(self, size: int) -> int:
-        """Return a signed integer of so many bytes."""
+        """Return a signed integer of the given size in bytes."""
         start = self.position
         self.position = start + size
         number: int = _NUMBERS[size](self.data, start)[0]
@@ -77,7 +77,7 @@ def _blob(data: bytes) -> bytes:
 
 
 def _compact(data: bytes) -> bytes:
-    """Return a string or bytes as flexible versions have them: behind their length and one, as a varint."""
+    """Encode a string or bytes as flexible versions do, with the length plus one as a varint prefix."""
     left, length = len(data) + 1, bytearray()
     while left > 0x7F:
         length.append(left & 0x7F | 0x80)
@@ -95,7 +95,7 @@ def _frame(key: int, version: int, correlation_id: int, client: str, body: bytes
 
 
 class Produced(NamedTuple):
-    """The answer for one partition."""
+    """The response for one partition."""
 
     error: int
     base_offset: int
@@ -122,7 +122,7 @@ def produce_in_transaction(
     *,
     version: int,
 ) -> bytes:
-    """Return a request with one batch of a transaction. Version 11 wants the partition to be added before, 12 adds it."""
+    """Return a request with one transactional batch. Version 11 needs the partition added first, and 12 adds it."""
     head = _HEADER(PRODUCE, version, correlation_id) + _string(client) + b"\0"
     body = (
         _compact(transactional_id.encode())
@@ -139,7 +139,7 @@ def produce_in_transaction(
 
 
 def read_produced_in_transaction(answer: bytes) -> Produced:
-    """Decode the answer to `produce_in_transaction`."""
+    """Decode the response to `produce_in_transaction`."""
     # Correlation id, tagged fields, one topic with a short name, one partition.
     name_length = answer[6]
     _, error, base_offset, _, _ = _PRODUCED(answer, 7 + name_length)
@@ -147,7 +147,7 @@ def read_produced_in_transaction(answer: bytes) -> Produced:
 
 
 def read_produced(answer: bytes) -> Produced:
-    """Decode the answer to `produce`."""
+    """Decode the response to `produce`."""
     name_length = int.from_bytes(answer[8:10], "big")
     _, error, base_offset, _, _ = _PRODUCED(answer, 14 + name_length)
     return Produced(error, base_offset)
@@ -162,9 +162,9 @@ class FetchFrom(NamedTuple):
 
 
 class Fetched(NamedTuple):
-    """What came for one partition.
+    """The response for one partition.
 
-    `aborted`: (producer id, first offset) of transactions whose records a reader of committed ones leaves out.
+    `aborted` holds the (producer id, first offset) of the transactions that a `read_committed` consumer must skip.
     """
 
     topic: str
@@ -196,7 +196,7 @@ def fetch(
 
 
 def read_fetched(answer: bytes) -> list[Fetched]:
-    """Decode the answer to `fetch`."""
+    """Decode the response to `fetch`."""
     view = memoryview(answer)
     reader = Reader(answer)
     reader.position = 14
@@ -216,7 +216,7 @@ def read_fetched(answer: bytes) -> list[Fetched]:
 
 
 class FoundOffset(NamedTuple):
-    """The answer to a lookup: -1 for nothing."""
+    """The result of a lookup, which is -1 if nothing was found."""
 
     error: int
     timestamp: int
@@ -226,13 +226,13 @@ class FoundOffset(NamedTuple):
 def list_offsets(
     correlation_id: int, client: str, topic: str, partition: int, leader_epoch: int, timestamp: int
 ) -> bytes:
-    """Ask for the first offset whose record is not before a time (ms), or for a special one."""
+    """Return a request for the first offset at or after a timestamp in ms, or for a special offset."""
     body = _i32(-1) + b"\0" + _i32(1) + _string(topic) + _i32(1) + _i32(partition) + _i32(leader_epoch)
     return _frame(LIST_OFFSETS, _LIST_OFFSETS_VERSION, correlation_id, client, body + _i64(timestamp))
 
 
 def read_found(answer: bytes) -> FoundOffset:
-    """Decode the answer to `list_offsets`."""
+    """Decode the response to `list_offsets`."""
     reader = Reader(answer)
     reader.number(4)
     reader.number(4)
@@ -246,7 +246,7 @@ def read_found(answer: bytes) -> FoundOffset:
 
 
 class Leader(NamedTuple):
-    """Who leads a partition, as some broker knows it."""
+    """The leader of a partition, according to one broker."""
 
     broker: int
     epoch: int
@@ -260,12 +260,12 @@ class Metadata(NamedTuple):
 
 
 def metadata(correlation_id: int, client: str) -> bytes:
-    """Ask for all topics."""
+    """Return a Metadata request for all topics."""
     return _frame(METADATA, _METADATA_VERSION, correlation_id, client, _i32(-1) + b"\0\0\0")
 
 
 def read_metadata(answer: bytes) -> Metadata:
-    """Decode the answer to `metadata`."""
+    """Decode the response to `metadata`."""
     reader = Reader(answer)
     reader.number(4)
     brokers: dict[int, tuple[str, int]] = {}
@@ -294,7 +294,7 @@ def read_metadata(answer: bytes) -> Metadata:
 
 
 def init_producer_id(correlation_id: int, client: str) -> bytes:
-    """Ask for a producer id."""
+    """Return an InitProducerId request."""
     return _frame(INIT_PRODUCER_ID, 1, correlation_id, client, _string(None) + _i32(60_000))
 
 
@@ -306,7 +306,7 @@ def read_producer_id(answer: bytes) -> tuple[int, int, int]:
 
 
 def find_coordinator(correlation_id: int, client: str, key: str, *, transactions: bool = False) -> bytes:
-    """Ask who coordinates a group, or the transactions of a transactional id."""
+    """Return a FindCoordinator request for a group or a transactional id."""
     return _frame(
         FIND_COORDINATOR, 2, correlation_id, client, _string(key) + (b"\x01" if transactions else b"\0")
     )
@@ -322,7 +322,7 @@ def read_coordinator(answer: bytes) -> tuple[int, int]:
 
 
 class Joined(NamedTuple):
-    """The answer to a join; `members` is filled for the leader only."""
+    """A JoinGroup response. `members` is filled only for the group leader."""
 
     error: int
     generation: int
@@ -334,14 +334,14 @@ class Joined(NamedTuple):
 def join_group(
     correlation_id: int, client: str, group: str, member: str, *, session_ms: int, rebalance_ms: int
 ) -> bytes:
-    """Join with the one protocol there is."""
+    """Return a JoinGroup request with a single protocol."""
     body = _string(group) + _i32(session_ms) + _i32(rebalance_ms) + _string(member) + _string(None)
     body += _string("consumer") + _i32(1) + _string("range") + _blob(b"")
     return _frame(JOIN_GROUP, 5, correlation_id, client, body)
 
 
 def read_joined(answer: bytes) -> Joined:
-    """Decode the answer to `join_group`."""
+    """Decode the response to `join_group`."""
     reader = Reader(answer)
     reader.number(4)
     error, generation = reader.number(2), reader.number(4)
@@ -358,7 +358,7 @@ def read_joined(answer: bytes) -> Joined:
 def sync_group(
     correlation_id: int, client: str, group: str, generation: int, member: str, assignments: dict[str, bytes]
 ) -> bytes:
-    """Give (as the leader) or ask for (as a member) an assignment."""
+    """Return a SyncGroup request. The group leader's request carries the assignments."""
     body = _string(group) + _i32(generation) + _string(member) + _string(None) + _i32(len(assignments))
     for name, assignment in assignments.items():
         body += _string(name) + _blob(assignment)
@@ -373,18 +373,18 @@ def read_synced(answer: bytes) -> tuple[int, bytes]:
 
 
 def heartbeat(correlation_id: int, client: str, group: str, generation: int, member: str) -> bytes:
-    """Say that a member lives."""
+    """Return a Heartbeat request."""
     body = _string(group) + _i32(generation) + _string(member) + _string(None)
     return _frame(HEARTBEAT, 3, correlation_id, client, body)
 
 
 def leave_group(correlation_id: int, client: str, group: str, member: str) -> bytes:
-    """Leave."""
+    """Return a LeaveGroup request."""
     return _frame(LEAVE_GROUP, 2, correlation_id, client, _string(group) + _string(member))
 
 
 def read_error(answer: bytes) -> int:
-    """Return the error of an answer that holds nothing else (heartbeat, leave)."""
+    """Return the error code of a Heartbeat or LeaveGroup response."""
     reader = Reader(answer)
     reader.number(4)
     return reader.number(2)
@@ -399,7 +399,7 @@ def offset_commit(
     topic: str,
     offsets: dict[int, int],
 ) -> bytes:
-    """Commit offsets of one topic."""
+    """Return an OffsetCommit request for one topic."""
     body = _string(group) + _i32(generation) + _string(member) + _string(None) + _i32(1) + _string(topic)
     body += _i32(len(offsets))
     for partition, offset in offsets.items():
@@ -423,7 +423,7 @@ def read_committed(answer: bytes) -> dict[int, int]:
 def offset_fetch(
     correlation_id: int, client: str, group: str, topic: str, partitions: Sequence[int]
 ) -> bytes:
-    """Ask for committed offsets of one topic."""
+    """Return an OffsetFetch request for one topic."""
     body = _string(group) + _i32(1) + _string(topic) + _i32(len(partitions))
     body += b"".join(map(_i32, partitions))
     return _frame(OFFSET_FETCH, 5, correlation_id, client, body)

@@ -15,7 +15,7 @@ Patch = tuple[Any, str, Any]
 
 @dataclass(frozen=True)
 class Mutant:
-    """What is broken, how, and the faults that show it."""
+    """A broken rule, the patches that break it, and the faults that expose it."""
 
     text: str
     patches: Callable[[], list[Patch]]
@@ -27,7 +27,7 @@ class Mutant:
         return Schedule(0, topics(minimum_b="1"), self.steps, duration_s=self.steps[-1].at + 8)
 
     def applied(self) -> contextlib.AbstractContextManager[None]:
-        """Break the product for a while."""
+        """Apply the mutant to the product for the duration of the block."""
         return patched(self.patches())
 
 
@@ -45,7 +45,7 @@ def patched(patches: list[Patch]) -> Iterator[None]:
 
 
 def _get(owner: Any, name: str) -> Any:
-    # As it is stored: a static method has to go back as one.
+    # Read the raw attribute, because a static method must be restored as one.
     return owner.__dict__[name] if name in getattr(owner, "__dict__", {}) else getattr(owner, name)
 
 

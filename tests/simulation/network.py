@@ -29,7 +29,7 @@ _FIRST_PORT = 20_000
 
 
 class Links:
-    """What lies between hosts: latency, cuts. Directions are (from, to) pairs of host names."""
+    """The latency and the cuts between hosts. A direction is a (from, to) pair of host names."""
 
     def __init__(self, rng: random.Random, *, latency_s: tuple[float, float] = (0.0002, 0.002)) -> None:
         self._rng = rng
@@ -42,18 +42,18 @@ class Links:
         """Directions that are cut for connections that the sender has opened."""
 
     def delay_s(self, source: str, target: str) -> float:
-        """Draw how long a message takes."""
+        """Draw the latency of one message."""
         low, high = self.latency_s
         extra = self.slow.get((source, target))
         delay = low + (high - low) * self._rng.random()
         return delay if extra is None else delay + extra * self._rng.random()
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Say whether nothing arrives in this direction."""
+        """Return whether this direction is cut."""
         return (source, target) in self.cut
 
     def add_cut(self, source: str, target: str) -> None:
-        """Cut a direction once more."""
+        """Add a cut to a direction. Cuts are counted."""
         self.cut[source, target] = self.cut.get((source, target), 0) + 1
 
     def remove_cut(self, source: str, target: str) -> None:
@@ -103,7 +103,7 @@ class SimStream:
         self._reader: Callable[[], None] | None = None
         self._scheduled = False
         self._arrives_at = 0.0
-        # Sent over a cut direction, in order: bytes, or None for the end of the stream.
+        # Data that was sent over a cut direction, in order. None marks the end of the stream.
         self._held: list[bytes | None] = []
 
     # -- Stream --
@@ -133,7 +133,10 @@ class SimStream:
         return taken
 
     def take(self) -> bytes | None:
-        """Return all that arrived, None at the end; what `recv_into` raises. For readers without a buffer."""
+        """Return all received bytes, or None at EOF, for readers without a buffer.
+
+        Raises the same errors as `recv_into`.
+        """
         data = self._data
         if data:
             piece = data.popleft() if len(data) == 1 else b"".join(data)
@@ -146,7 +149,7 @@ class SimStream:
         raise BlockingIOError
 
     def send(self, parts: Sequence[Buffer], /, *, more: bool = False) -> int:
-        """See `Stream.send`; everything is taken at once."""
+        """See `Stream.send`. All data is accepted immediately."""
         if self._broken or self._closed or self._shut:
             raise BrokenPipeError("the connection is gone")
         data = b"".join(parts)
@@ -165,7 +168,7 @@ class SimStream:
             self._schedule()
 
     def set_writer(self, callback: Callable[[], None] | None, /) -> None:
-        """See `Stream.set_writer`: there is always room."""
+        """See `Stream.set_writer`. The stream is always writable."""
         if callback is not None and not self._closed:
             self._network.loop.call_soon(callback, context=self._context)
 
@@ -200,7 +203,7 @@ class SimStream:
     def _transmit(self, data: bytes | None) -> None:
         loop = self._network.loop
         arrives_at = loop.time() + self._network.links.delay_s(self.host, self.other.host)
-        # One microsecond apart: timers of one instant have no order.
+        # Keep arrivals a microsecond apart, because timers with the same deadline run in random order.
         self._arrives_at = max(arrives_at, self._arrives_at + 1e-6)
         other = self.other
         loop.call_at(self._arrives_at, other._arrive, data, context=self._network.context)
@@ -217,7 +220,7 @@ class SimStream:
         if self._reader is not None and not self._scheduled:
             process = self.process
             if process is not None and process.ready:
-                # Now, as its loop would: it is nobody's turn but the network's.
+                # Call the reader directly, as its loop would, because no process is running at this point.
                 process.context.run(self._readable)
             else:
                 self._schedule()
@@ -236,7 +239,7 @@ class SimStream:
             self._schedule()
 
     def break_off(self) -> None:
-        """Lose the connection on this side: what was under way is gone."""
+        """Break this end of the connection and drop the data in flight."""
         if self._closed or self._broken:
             return
         self._broken = True
@@ -247,7 +250,7 @@ class SimStream:
             self._schedule()
 
     def release(self) -> None:
-        """Send what a cut held back."""
+        """Deliver the data that a cut held back."""
         if self._held and not self._is_cut():
             held, self._held = self._held, []
             if not self._broken:
@@ -279,7 +282,7 @@ class SimNetwork:
 
     def __init__(self, loop: VirtualLoop, rng: random.Random) -> None:
         self.loop = loop
-        # What is under way belongs to no process: it arrives also when its sender is dead.
+        # Data in flight belongs to no process, so it arrives even if its sender has died.
         self.context = contextvars.Context()
         self.links = Links(rng)
         self.listeners: dict[Address, SimListener] = {}
@@ -291,12 +294,12 @@ class SimNetwork:
         return HostNetwork(self, host)
 
     def port(self) -> int:
-        """Return a port that nobody had."""
+        """Return a port that has never been used."""
         self._next_port += 1
         return self._next_port
 
     def forget(self, stream: SimStream) -> None:
-        """Take note that one end is closed."""
+        """Record that one end is closed."""
         self._streams.pop(stream, None)
 
     def process_ended(self, process: Process) -> None:
@@ -307,12 +310,12 @@ class SimNetwork:
             self._lose(stream)
 
     def _lose(self, stream: SimStream) -> None:
-        """Break one end now; the other learns of it later, unless the way there is cut."""
+        """Break one end now. The other end is notified later, unless that direction is cut."""
         stream.break_off()
         self.lose_later(stream.other, stream)
 
     def lose_later(self, stream: SimStream, told_by: SimStream) -> None:
-        """Tell one end that the other is gone, unless the way there is cut."""
+        """Notify one end that its peer is gone, unless that direction is cut."""
         if not self.links.is_cut(told_by.host, stream.host):
             delay_s = self.links.delay_s(told_by.host, stream.host)
             self.loop.call_later(delay_s, stream.break_off, context=self.context)
@@ -326,20 +329,20 @@ class SimNetwork:
         return len(broken)
 
     def cut(self, source: str, target: str) -> None:
-        """Let nothing through from `source` to `target`."""
+        """Block all traffic from `source` to `target`."""
         self.links.add_cut(source, target)
 
     def cut_requests(self, source: str, target: str) -> None:
-        """Let nothing through from `source` to `target` on connections that `source` has opened."""
+        """Block traffic from `source` to `target` on the connections that `source` has opened."""
         self.links.requests_cut.add((source, target))
 
     def heal_requests(self, source: str, target: str) -> None:
-        """End what `cut_requests` began; what waited leaves now."""
+        """Undo `cut_requests`, and send the held data."""
         self.links.requests_cut.discard((source, target))
         self._release(source, target)
 
     def heal(self, source: str, target: str) -> None:
-        """End one cut; what waited leaves now."""
+        """Remove one cut, and send the held data."""
         self.links.remove_cut(source, target)
         self._release(source, target)
 
@@ -349,7 +352,7 @@ class SimNetwork:
                 stream.release()
 
     def open(self, host: str, listener: SimListener, process: Process | None) -> SimStream:
-        """Make the two ends of a connection and have it accepted."""
+        """Create both ends of a connection, and pass one to the listener."""
         near = SimStream(self, host, (listener.host, listener.port), process)
         far = SimStream(self, listener.host, (host, self.port()), listener.process)
         near.other, far.other = far, near
@@ -374,7 +377,7 @@ class HostNetwork:
         backlog: int = 1024,
         failed: Callable[[OSError], None] | None = None,
     ) -> SimListener:
-        """See `Network.listen`; the host is this one, whatever is asked for."""
+        """See `Network.listen`. The requested host is ignored in favour of this one."""
         process = current_process()
         assert process is not None, "only processes listen"
         address = (self.host, port or self._network.port())

@@ -30,7 +30,7 @@ _STOP_TIMEOUT_S = 30.0
 
 
 def _gives_up(operation: str, path: str) -> bool:
-    """Whether an operation of a disk belongs to giving up segments: the new log start, then the files."""
+    """Whether a disk operation is part of deleting local segments: writing the new log start offset, or removing files."""
     if operation == "remove":
         return path.endswith(SEGMENT_SUFFIXES)
     return operation == "rename" and LOG_START_CHECKPOINT in path
@@ -52,7 +52,7 @@ class DiskSpeed:
 
 
 class Node:
-    """A machine: disk, clock, and at most one broker process. Every end says what is kept."""
+    """A machine with a disk, a clock and at most one broker process. Each way of stopping documents what survives."""
 
     def __init__(self, cluster: Cluster, broker_id: int, rng: random.Random) -> None:
         self.cluster = cluster
@@ -82,7 +82,7 @@ class Node:
 
     @property
     def ready(self) -> bool:
-        """Whether the broker says that it is up."""
+        """Whether the broker reports that it is ready."""
         return self.broker is not None and self.broker.ready
 
     def start(self) -> None:
@@ -141,15 +141,15 @@ class Node:
         self.kill()
         self.loop.call_later(RESTART_S, self.start, context=self.cluster.context)
 
-    # -- ends --
+    # -- stopping --
 
     def kill(self) -> None:
-        """End the process only; the page cache stays."""
+        """Kill only the process. The page cache survives."""
         if self._end():
             self.disk = self.disk.kill()
 
     def power_off(self, *, torn: bool) -> None:
-        """Take the power away: unsynced writes, names and sizes are lost as the disk's dice fall."""
+        """Cut the power. Unsynced writes, names and sizes are lost at random."""
         self._end()
         self.disk = self.disk.crash(random.Random(self.rng.random()), torn=torn)
         self.boot += 1
@@ -161,7 +161,7 @@ class Node:
         self.boot += 1
 
     def power_off_within(self, operations: int, *, torn: bool) -> None:
-        """Take the power away at one of the next disk operations, in the middle of whatever goes on."""
+        """Cut the power at one of the next disk operations, in the middle of the broker's work."""
         disk = self.disk
         at = disk.operations + operations
 
@@ -175,7 +175,7 @@ class Node:
         disk.on_operation = stop
 
     def trap_local_deletion(self, skip: int, spring: Callable[[], None]) -> None:
-        """Have `spring`, which ends the broker, called at one of the next steps of giving up local segments."""
+        """Call `spring`, which kills the broker, at one of the next steps of a local segment deletion."""
         disk = self.disk
         left = skip
 
@@ -206,7 +206,7 @@ class Node:
         return True
 
     async def stop(self) -> None:
-        """Stop cleanly, as SIGTERM does; kill what takes too long."""
+        """Stop the broker cleanly, as SIGTERM does, and kill it if that takes too long."""
         broker, process = self.broker, self.process
         if broker is None or process is None:
             return

@@ -24,12 +24,12 @@ PartitionId = tuple[bytes, int]
 
 
 class Probes:
-    """See the module."""
+    """The probes of one run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.journal = cluster.journal
-        # Who led in an epoch: (broker, life).
+        # The (broker, incarnation) that led each epoch.
         self._led: dict[tuple[PartitionId, int], tuple[int, int]] = {}
         self._clean_lives: set[tuple[int, int]] = set()
 
@@ -54,7 +54,7 @@ class Probes:
             start_over(partition, offset, *args)
 
         def watched_mark(volume: Volume) -> None:
-            # From here on nothing is written any more, however the process ends: it has only its Lease to let go.
+            # After this point the broker writes nothing more to disk, however its process ends. It only releases its Lease.
             mark_clean_stop(volume)
             node = self._here()
             if node is not None:
@@ -72,7 +72,7 @@ class Probes:
                 setattr(Partition, name, original)
 
     def stopped_clean(self, node: Node) -> None:
-        """Note that the present life of a broker ends in a clean stop: the next one may resume its epochs."""
+        """Record that a broker's current incarnation stops cleanly, so the next one may resume its epochs."""
         self._clean_lives.add((node.id, node.lives))
 
     def _here(self) -> Node | None:
@@ -128,9 +128,9 @@ class Probes:
             self.compare(topic_id, index, finally_=True)
 
     def compare(self, topic_id: bytes, index: int, *, finally_: bool = False) -> None:
-        """Compare the replicas of one partition as far as any two of them say that it is committed.
+        """Compare each pair of a partition's replicas, up to the offset that both consider committed.
 
-        Where elections may be unclean they differ for a while.
+        With unclean elections, replicas may differ temporarily.
         """
         self.journal.count("comparisons")
         replicas: list[tuple[Node, Partition]] = []
@@ -187,7 +187,7 @@ def read_batches(partition: Partition, end: int) -> dict[int, bytes]:
 
 
 def _difference(first: dict[int, bytes], second: dict[int, bytes]) -> str:
-    """Say where two logs differ in the range that both have."""
+    """Describe where two logs differ within their common range."""
     if not first or not second:
         return ""
     low = max(min(first), min(second))

@@ -28,7 +28,7 @@ MAX_IN_FLIGHT = 5
 REQUEST_TIMEOUT_MS = 3_000
 _BACKOFF_S = (0.05, 0.2)
 
-# What a client retries (Kafka's RetriableException and what librdkafka adds).
+# The errors that a client retries: Kafka's RetriableException, and a few more that librdkafka retries.
 RETRIABLE = frozenset(
     {
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -74,12 +74,12 @@ class Lane:
 
 
 class IdempotentProducer:
-    """See the module. `lanes` are the partitions that it writes to."""
+    """An idempotent producer. `lanes` holds the partitions to which it writes."""
 
     def __init__(
         self, client: SimClient, lanes: list[Lane], holds: Callable[[TopicPartition, Key], bool]
     ) -> None:
-        """`holds` says whether the leader of a partition has a record; see `_take`."""
+        """`holds` returns whether the leader of a partition has a record; see `_take`."""
         self.client = client
         self.lanes = lanes
         self._holds = holds
@@ -88,7 +88,7 @@ class IdempotentProducer:
 
     @property
     def stuck(self) -> list[str]:
-        """What is not acknowledged yet."""
+        """The work that is not acknowledged yet."""
         return [
             f"{self.client.name} {lane.partition}: {len(lane.queue)}" for lane in self.lanes if lane.queue
         ]
@@ -123,7 +123,7 @@ class IdempotentProducer:
             while not client.stopping and now >= due and len(lane.queue) < lane.window:
                 self._add(lane)
                 due += lane.interval_s * client.rng.uniform(0.3, 1.7)
-            due = max(due, now)  # what was not sent in time is not sent in a burst
+            due = max(due, now)  # do not catch up on missed sends with a burst
             if not lane.queue:
                 if client.stopping:
                     return
@@ -159,13 +159,13 @@ class IdempotentProducer:
         lane.queue.append(_Batch(keys, data))
 
     async def _send(self, lane: Lane) -> bool:
-        """Send what is not under way; return whether the connection took it."""
+        """Send the batches that are not in flight, and return whether the connection accepted them."""
         client = self.client
         leader = client.leader(lane.partition)
         if leader is None:
             return False
         if lane.sent_to not in (-1, leader.broker):
-            return False  # what is under way at the last leader has to come back first
+            return False  # the batches in flight to the previous leader must complete first
         try:
             channel = await client.channel(leader.broker)
             for batch in lane.queue:
@@ -179,7 +179,7 @@ class IdempotentProducer:
         return True
 
     async def _settle(self, lane: Lane) -> None:
-        """Take the answer for the oldest batch."""
+        """Process the response for the oldest batch."""
         head = lane.queue[0]
         assert head.answer is not None
         try:
@@ -193,7 +193,7 @@ class IdempotentProducer:
             lane.queue.popleft()
 
     def _take(self, lane: Lane, batch: _Batch, produced: messages.Produced, *, is_head: bool) -> bool:
-        """Book an answer; return whether the batch is acknowledged."""
+        """Record a response, and return whether the batch is acknowledged."""
         client = self.client
         error = produced.error
         if error in (0, _DUPLICATE):
@@ -209,8 +209,9 @@ class IdempotentProducer:
         if error == _SEQUENCE_GAP and not is_head:
             return False
         if error == _SEQUENCE_GAP and self._holds(lane.partition, batch.keys[-1]):
-            # A known weakness, Kafka's too: of each producer a snapshot keeps the last batch only, so a leader that was
-            # started from one does not know older batches again. A client could only send them under a new epoch, twice.
+            # This is a known limitation that Kafka shares. A snapshot keeps only the last batch of each producer, so a
+            # leader that started from one does not recognize retries of older batches. A client could only resend them
+            # under a new epoch, which would duplicate them.
             client.journal.count("retries not recognised")
             batch.acked = True
             return True
@@ -222,7 +223,7 @@ class IdempotentProducer:
         return False
 
     async def _retry(self, lane: Lane) -> None:
-        """Wait for what is under way, look for the leader, and mark everything unsent, in order."""
+        """Wait for the batches in flight, find the leader, and mark all batches as unsent, in order."""
         client = self.client
         for batch in lane.queue:
             if batch.answer is not None:
@@ -246,13 +247,13 @@ def _request(partition: TopicPartition, batch: bytes, acks: int) -> Build:
 
 
 def _give_up(answer: asyncio.Future[bytes], channel: object) -> None:
-    """End a connection on which a request takes too long."""
+    """Close a connection whose request has timed out."""
     if not answer.done():
         channel.close()  # type: ignore[attr-defined]
 
 
 class CarelessProducer:
-    """See the module."""
+    """A producer with acks=1, without idempotence or retries."""
 
     def __init__(self, client: SimClient, partitions: list[TopicPartition], interval_s: float) -> None:
         self.client = client
@@ -271,7 +272,7 @@ class CarelessProducer:
             if leader is None:
                 await client.refresh()
                 continue
-            # A name of its own: order is promised to nobody here.
+            # Each record has its own producer name, because no order is guaranteed here.
             key = Key(f"{client.name}:{self._number}", 0)
             self._number += 1
             client.journal.sent(partition, key)

@@ -31,7 +31,7 @@ EXAMPLES_SHOWN = 3
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the command line says; return the exit code."""
+    """Run the command and return its exit status."""
     options = _parser().parse_args(arguments)
     first = options.first_seed
     if options.seed is not None:
@@ -154,7 +154,7 @@ def _shrink(seed: int) -> int:
 
 
 def _search_mutants(names: list[str], seeds: range, jobs: int) -> int:
-    """Run every mutant with ever more seeds until one catches it."""
+    """Run each mutant on successive seeds until one detects it."""
     open_ = dict.fromkeys(names)
     block = jobs
     for first in range(seeds.start, seeds.stop, block):
@@ -185,7 +185,7 @@ def _in_order(tasks: list[tuple[int, str]], jobs: int) -> list[Result]:
 
 
 def _cover(seeds: range) -> int:
-    """Measure in a process of its own, which has imported nothing of the product yet."""
+    """Measure in a new process, which has not imported the product yet."""
     return subprocess.run(
         [sys.executable, "-m", "tests.simulation.measure", str(seeds.start), str(seeds.stop)], check=False
     ).returncode

@@ -27,7 +27,7 @@ def draw_scaling(seed: int) -> Schedule:
         for step in schedule.steps
     ]
     times = sorted(rng.uniform(FIRST_FAULT_S, LAST_FAULT_S) for _ in range(rng.randint(2, 4)))
-    # Two brokers are too few for the topics: nothing may happen then, until there are more again.
+    # Two brokers are too few for the topics, so the cluster must not change until the count rises again.
     counts = [rng.choice((2, 3, 4, 5, 5)) for _ in times[1:]] + [rng.randint(3, MACHINES)]
     steps += [
         Step(round(at, 3), "scale", {"brokers": count}) for at, count in zip(times, counts, strict=True)

@@ -24,7 +24,7 @@ BROKERS = 3
 
 @dataclass(frozen=True)
 class Step:
-    """One fault or operation: at which time, what, and its details (`faults.py` knows what they mean)."""
+    """One fault or operation, with its time, its kind, and details that `faults.py` interprets."""
 
     at: float
     kind: str
@@ -37,7 +37,7 @@ class Step:
 
 @dataclass(frozen=True)
 class TopicPlan:
-    """A topic that is there from the start."""
+    """A topic that exists from the start."""
 
     name: str
     partitions: int
@@ -50,16 +50,15 @@ class TopicPlan:
 
     @property
     def may_lose(self) -> bool:
-        """Whether unclean elections may lose records of it, acknowledged ones too: what is in the bucket stays."""
+        """Whether unclean elections may lose acknowledged records of this topic. Uploaded records always survive."""
         return self.config.get("unclean.leader.election.enable") == "true"
 
 
 @dataclass(frozen=True)
 class TransactionPlan:
-    """Who works with transactions, instead of all other clients (`transactions.py`).
+    """The transactional clients, which replace all other clients (see `transactions.py`).
 
-    `writers` and `copiers` have the version of transactions by which each works, `readers` whether each wants only what is
-    committed.
+    `writers` and `copiers` hold each client's transaction version. `readers` holds whether each one uses `read_committed`.
     """
 
     writers: tuple[int, ...]
@@ -70,7 +69,7 @@ class TransactionPlan:
 
 @dataclass(frozen=True)
 class Schedule:
-    """See the module."""
+    """The cluster, the clients and the steps of one run."""
 
     seed: int
     topics: tuple[TopicPlan, ...]
@@ -111,7 +110,7 @@ def _node(rng: random.Random) -> int:
 
 
 def _down(rng: random.Random) -> float:
-    """Short enough to be missed by a Lease, or long enough to be noticed."""
+    """Draw a downtime that is either shorter than a Lease or long enough to be detected."""
     return round(rng.choice((rng.uniform(0.3, 1.5), rng.uniform(2, 8))), 3)
 
 
@@ -218,7 +217,7 @@ def _controller(rng: random.Random) -> dict[str, Any]:
 
 
 def _blackout(rng: random.Random) -> dict[str, Any]:
-    """The store is away, and brokers are started anew from what they remember."""
+    """Restart brokers from their saved state during a store outage."""
     return {
         "nodes": sorted(rng.sample(range(BROKERS), rng.randint(1, BROKERS))),
         "how": rng.choice(("kill", "stop", "power")),
@@ -227,7 +226,7 @@ def _blackout(rng: random.Random) -> dict[str, Any]:
 
 
 def _power_cut(rng: random.Random) -> dict[str, Any]:
-    """All machines lose their power at once, perhaps while their disks are behind."""
+    """Cut the power of all machines at once, possibly while their disks have unsynced data."""
     return {
         "down": [round(rng.uniform(0.3, 3), 3) for _ in range(BROKERS)],
         "torn": rng.random() < 0.5,
@@ -300,7 +299,7 @@ def draw(seed: int) -> Schedule:
     plans = topics(minimum_b=minimum_b, segment_bytes=rng.choice((5_000, 50_000)))
     steps = allowed(steps, minimum_b, replicated=replicated)
     while sum(step.kind in FAULTS for step in steps) < FAULTS_LEAST:
-        # Others for those that were left out.
+        # Draw replacements for the steps that were removed.
         steps = allowed(sorted([*steps, draw_step(rng, FAULTS)], key=_at), minimum_b, replicated=replicated)
     return Schedule(
         seed,
@@ -324,10 +323,11 @@ def _at(step: Step) -> float:
 
 
 def allowed(steps: list[Step], minimum_b: str, *, replicated: bool) -> list[Step]:
-    """Leave out what may lose acknowledged records by right: those losses are no bugs.
+    """Remove the steps that may legitimately lose acknowledged records.
 
-    A wiped volume may hold the only copy of what one replica acknowledged alone, and so may a machine without power
-    where acknowledgement comes from page cache. One such end in a schedule is survived when two replicas acknowledge.
+    A wiped volume may hold the only copy of records that a single replica acknowledged. So may a machine that loses power,
+    if records are acknowledged from the page cache. A schedule survives one such step if two replicas acknowledge each
+    record.
     """
     kept: list[Step] = []
     losses = 0

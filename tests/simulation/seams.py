@@ -46,26 +46,26 @@ class SimThreads:
 
 
 class _OneThread:
-    """Stands in for the lock of a future that one thread uses alone: a real one is most of what a job costs."""
+    """A no-op lock for a future that only one thread uses. A real lock would dominate the cost of a job."""
 
     def __enter__(self) -> None:
-        """There is nobody to keep out."""
+        """Do nothing, because there is only one thread."""
 
     def __exit__(self, *error: object) -> None:
-        """There is nobody to let in."""
+        """Do nothing, because there is only one thread."""
 
     def notify_all(self) -> None:
-        """There is nobody to wake."""
+        """Do nothing, because no other thread can be waiting."""
 
 
 _one_thread = _OneThread()
 
 
 class SimFuture(Future[Any]):
-    """The outcome of a job, for callbacks only: nobody can wait for it by blocking the one thread there is."""
+    """The result of a job. It supports only callbacks, because a blocking wait would stop the only thread."""
 
     def __init__(self) -> None:
-        # What the base class does, but for its lock.
+        # Initialize as the base class does, except for its lock.
         self._condition = _one_thread  # type: ignore[assignment] # all that is asked of a condition here
         self._state = "PENDING"
         self._result = None
@@ -75,9 +75,9 @@ class SimFuture(Future[Any]):
 
 
 class SimPool(Executor):
-    """Runs jobs on the loop's thread, each at the end of the time that it takes, at most `threads` at once.
+    """Runs each job on the loop's thread after its simulated duration, with at most `threads` jobs at a time.
 
-    A job of a process that is dead by then does not run.
+    A job does not run if its process has died by then.
     """
 
     def __init__(self, loop: VirtualLoop, delay_s: Callable[[], float], threads: int) -> None:
@@ -116,7 +116,7 @@ class SimPool(Executor):
             self._loop.call_later(self._delay_s(), self._waiting.popleft())
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more jobs; those that wait are done all the same, unless cancelled."""
+        """Stop accepting jobs. Queued jobs still run unless they are cancelled."""
         self._closed = True
         if cancel_futures:
             self._waiting.clear()

@@ -44,7 +44,7 @@ class Seat:
 
     @property
     def free(self) -> bool:
-        """Whether nobody sits here."""
+        """Whether the seat has no client."""
         return self.client is None or not self.client.process.alive or self.task is None or self.task.done()
 
 
@@ -144,7 +144,7 @@ class Seats:
         return self._seats[number % len(self._seats)]
 
     async def _in_the_middle(self, seat: Seat, *, open_: bool = True) -> None:
-        """Wait a little for the client of a seat to have a transaction open, or none."""
+        """Wait briefly until the seat's client has an open transaction, or has none."""
         for _ in range(_LOOKS):
             if seat.producer is not None and seat.producer.in_transaction is open_:
                 return
@@ -167,7 +167,7 @@ class Seats:
             client.process.resume()
 
     async def _client_replaced(self, details: dict[str, Any]) -> None:
-        """Somebody takes a seat whose client lives, or only stands still."""
+        """Give a seat to a new client while its current client is running or paused."""
         seat = self.seat(details["seat"])
         await self._in_the_middle(seat)
         former = seat.client
@@ -180,7 +180,7 @@ class Seats:
         former.process.resume()
 
     async def _coordinator(self, details: dict[str, Any]) -> None:
-        """End a coordinator, or let it stand still, soon after it has decided: markers may come after its successor's."""
+        """Kill or pause a coordinator soon after a decision, so that its markers may arrive after its successor's."""
         seat = self.seat(details["seat"])
         node = self.coordinator(seat.name)
         if node is None:
@@ -205,7 +205,7 @@ class Seats:
         node.start()
 
     async def _late_markers(self, details: dict[str, Any]) -> None:
-        """Hold back the markers of a coordinator until it has a successor, and its client another transaction."""
+        """Hold back a coordinator's markers until it has a successor and its client has begun another transaction."""
         seat = self.seat(details["seat"])
         partition = (self._topic, details["partition"])
         node, target = self.coordinator(seat.name), self._leader(*partition)
@@ -233,7 +233,7 @@ class Seats:
         process.resume()
 
     def coordinator(self, transactional_id: str) -> Node | None:
-        """Return who coordinates a transactional id, as the store says."""
+        """Return the coordinator of a transactional id, according to the store."""
         return self._leader(TRANSACTION_STATE, partition_for(transactional_id, STATE_PARTITIONS))
 
     def _leader(self, topic: str, index: int) -> Node | None:

@@ -57,7 +57,7 @@ _START_TIMEOUT_S = 30.0
 
 @dataclass
 class Verdict:
-    """What came of one schedule."""
+    """The result of one schedule."""
 
     seed: int
     violations: list[Violation]
@@ -68,14 +68,14 @@ class Verdict:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing contradicts the rules."""
+        """Whether no rule was violated."""
         return not self.violations
 
 
 def run_schedule(
     schedule: Schedule, *, show: Callable[[str], None] | None = None, halt: bool = False
 ) -> Verdict:
-    """Run one schedule. With `show` every event is shown as it happens; `halt` ends it at the first contradiction."""
+    """Run one schedule. `show` prints every event as it happens, and `halt` stops at the first violation."""
     with no_collections():
         return _run(schedule, show, halt=halt)
 
@@ -114,9 +114,9 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
 
 
 class LoggedErrors(logging.Handler):
-    """Takes an exception that the product logs, but did not foresee, for a contradiction.
+    """Reports an unexpected exception in the product's log as a violation.
 
-    So it does when the controller says that it would have decided otherwise, had it looked at everything.
+    It also reports the controller's message that an incremental decision differed from a full one.
     """
 
     def __init__(self, journal: Journal) -> None:
@@ -128,13 +128,13 @@ class LoggedErrors(logging.Handler):
         if "led to other decisions" in str(record.msg):
             self._journal.violation("overlooked", record.getMessage())
         error = record.exc_info[1] if record.exc_info else None
-        # Disks fail in schedules, and the product says so.
+        # Schedules inject disk failures, which the product is expected to log.
         if error is not None and not isinstance(error, OSError | PowerLoss):
             self._journal.violation("logged error", f"{record.getMessage()}: {error!r} at {_place(error)}")
 
 
 def _place(error: BaseException) -> str:
-    """Return where an exception comes from."""
+    """Return the source location of an exception."""
     frames = traceback.extract_tb(error.__traceback__)
     return f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "?"
 
@@ -157,7 +157,7 @@ class Simulation:
         self.combined: Combined | None = None
 
     async def run(self, loop: VirtualLoop) -> None:
-        """Run everything; findings go to the journal."""
+        """Run the schedule and record violations in the journal."""
         schedule = self.schedule
         self.cluster = Cluster(loop, self.journal, self.rng, machines=schedule.machines, brokers=BROKERS)
         self.cluster.broker_settings |= {"flush": schedule.flush, **schedule.settings}
@@ -208,7 +208,7 @@ class Simulation:
         for error in faults.failures():
             self.journal.violation("broken simulator", repr(error))
 
-    # -- the beginning -------------------------------------------------------------------------------------------------
+    # -- setup --
 
     async def _start(self) -> None:
         cluster, schedule = self.cluster, self.schedule
@@ -289,10 +289,10 @@ class Simulation:
                 if error is not None:
                     self.journal.violation("broken client", f"{client.name}: {error!r} at {_place(error)}")
 
-    # -- the end -------------------------------------------------------------------------------------------------------
+    # -- final checks --
 
     async def _work_on(self) -> None:
-        """Let clients whom faults kept from work do what is missing."""
+        """Let clients finish the work that faults prevented."""
         deadline = self.loop.time() + HEALTHY_WITHIN_S
         while self.journal.operations < self.schedule.operations:
             if self.loop.time() >= deadline:
@@ -317,7 +317,7 @@ class Simulation:
             await asyncio.sleep(_LOOK_S)
 
     def _missing(self) -> list[str]:
-        """Return what keeps the cluster from being healthy and its clients from being done."""
+        """Describe why the cluster is not healthy yet or its clients are not done."""
         missing = [f"{node.host} is not up" for node in self.cluster.nodes if node.in_use and not node.ready]
         missing += self.cluster.unfinished()
         if missing:
@@ -401,7 +401,7 @@ class Simulation:
         return [batches[offset] for offset in sorted(batches)]
 
     def _unaware(self, broker_id: int) -> bool:
-        """Whether a broker leads the group's partition by what it has heard, but no longer by what the store says."""
+        """Whether a broker still believes that it leads the group's partition although the store has another leader."""
         broker = self.cluster.node(broker_id).broker
         known = broker.view.partition(CONSUMER_OFFSETS, 0) if broker is not None else None
         if known is None or known.leader != broker_id:
@@ -412,7 +412,7 @@ class Simulation:
         )
 
     def _finish(self) -> None:
-        """Read everything that is there, and compare the replicas."""
+        """Read all records and compare the replicas."""
         self.probes.compare_all()
         if self.transactions is not None:
             clocks_jump = any(step.kind == "clock" for step in self.schedule.steps)

@@ -40,7 +40,7 @@ MAX_LATE_S = 8.0
 
 @dataclass(slots=True)
 class StoreFaults:
-    """What is wrong at the store now, for everybody. Chances are per request."""
+    """The store's current faults, which affect all clients. Probabilities are per request."""
 
     away: bool = False
     refused: float = 0.0
@@ -49,7 +49,7 @@ class StoreFaults:
 
 
 class StorePath:
-    """The way from one host to the store."""
+    """The network path from one host to the store."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class StorePath:
 
     @property
     def back(self) -> bool:
-        """Whether answers arrive."""
+        """Whether responses arrive."""
         return not self.links.is_cut(STORE_HOST, self.host)
 
 
@@ -93,7 +93,7 @@ class _Watcher:
 
 
 class MemoryStore:
-    """A client of a `StoreServer`; without a path nothing lies between them. See `ClusterStore`."""
+    """A client of a `StoreServer`; see `ClusterStore`. Without a path, it calls the server directly."""
 
     def __init__(self, server: StoreServer, path: StorePath | None = None) -> None:
         self._server = server
@@ -145,13 +145,13 @@ class MemoryStore:
         self.end_watches()
 
     def forget(self) -> None:
-        """Be the client of a process that is dead."""
+        """Detach this client, because its process has died."""
         self._closed = True
         self._server.wakers.pop(self._written, None)
         self._watchers.clear()
 
     def end_watches(self, error: StoreError | None = None) -> None:
-        """Let all watches end, as a server may at any time, with `error` or without."""
+        """End all watches, optionally with `error`, as a server may do at any time."""
         for watcher in self._watchers:
             watcher.end(error)
 
@@ -192,13 +192,13 @@ class MemoryStore:
         return result
 
     def _land_later(self, path: StorePath, operation: Callable[[], object]) -> None:
-        """Do a write that nobody waits for any more, whatever became of who asked for it."""
+        """Apply an abandoned write later, even if its sender has died."""
 
         def land() -> None:
             try:
                 operation()
             except StoreError:
-                pass  # nobody hears of it
+                pass  # the sender no longer waits for the result
 
         path.loop.call_later(path.rng.uniform(0.1, MAX_LATE_S), land, context=path.neutral)
 
@@ -231,7 +231,7 @@ class MemoryStore:
             self._watchers.pop(watcher, None)
 
     async def _travel(self, watcher: _Watcher, change: Change) -> bool:
-        """Wait until an event has arrived; return whether the watch goes on. Raises StoreError."""
+        """Wait until an event has arrived, and return whether the watch continues. Raises StoreError."""
         path = self._path
         if path is None:
             return True

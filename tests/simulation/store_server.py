@@ -33,7 +33,7 @@ from strandline_broker.seams.randomness import new_uuid
 
 
 class Change(NamedTuple):
-    """One event as it is kept: `at` is when it happened, `body` the object's JSON."""
+    """One stored event. `at` is its time, and `body` is the object's JSON."""
 
     version: int
     at: float
@@ -42,9 +42,10 @@ class Change(NamedTuple):
 
 
 class StoreServer:
-    """Objects and their history. Every method is one atomic step, so the store is linearizable by nature.
+    """The objects and their history. Every method is one atomic step, so the store is linearizable.
 
-    `history`: events kept per kind. `on_change(kind, old, new)` sees every write, before watchers are woken.
+    `history` is the number of events retained per kind. `on_change(kind, old, new)` is called for every write, before
+    watchers are woken.
     """
 
     def __init__(
@@ -85,7 +86,7 @@ class StoreServer:
         return [obj for obj in found if object_rules.has_label(obj, label)], str(self._version)
 
     def changes_after(self, kind: str, version: int) -> list[Change]:
-        """Return what happened after `version`. Raises Gone."""
+        """Return the changes after `version`. Raises Gone."""
         if not self._floors[kind] <= version <= self._version:
             raise Gone(f"{kind} events after version {version} are not kept")
         changes = self._changes[kind]
@@ -162,7 +163,7 @@ class StoreServer:
 
 
 def event_of(change: Change) -> Event:
-    """Return a change as watchers get it."""
+    """Convert a change to a watch event."""
     return Event(change.type, _load(change.body))
 
 

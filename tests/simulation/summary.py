@@ -36,7 +36,7 @@ _TRANSACTIONS = (
 
 
 class Summary:
-    """Adds up results."""
+    """Aggregates results."""
 
     def __init__(self) -> None:
         self.schedules = 0
@@ -48,7 +48,7 @@ class Summary:
         self._faults: list[int] = []
 
     def add(self, result: Result) -> None:
-        """Take one more schedule into account."""
+        """Add the result of one schedule."""
         self.schedules += 1
         self.counts += result.counts
         self.cpu_s += result.cpu_s
@@ -96,7 +96,7 @@ def _spread(values: list[int]) -> str:
 
 def to_line(result: Result) -> str:
     """Return a result as one line of JSON."""
-    # Not `asdict`, which makes nonsense of a Counter.
+    # `asdict` would corrupt a Counter.
     return json.dumps(vars(result), separators=(",", ":"))
 
 
@@ -113,7 +113,7 @@ def read(lines: Iterable[str]) -> dict[int, Result]:
 
 
 def main(paths: Sequence[str]) -> int:
-    """Print what the files come to; return 1 if a schedule failed."""
+    """Print the summary of the files. Return 1 if a schedule failed."""
     results = read(line for path in paths for line in Path(path).read_text().splitlines())
     summary = Summary()
     for seed in sorted(results):

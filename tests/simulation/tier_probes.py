@@ -35,7 +35,7 @@ PAGE_ENTRIES = 4
 
 
 class TierProbes:
-    """See the module."""
+    """The tiering probes of one run."""
 
     def __init__(self, cluster: Cluster, ledger: Ledger) -> None:
         self.cluster = cluster
@@ -144,7 +144,7 @@ class TierProbes:
             self.ledger.asks_for_log_start(partition, offset, log.config, node.clock.now_ms(), uncommitted)
 
     def note_local(self, partition: Partition) -> None:
-        """Let the ledger know what a leader has here: it may be deleted, and it may count."""
+        """Report a leader's local batches to the ledger, because they may be deleted and may count towards retention."""
         for batch in read_batches(partition, partition.high_watermark).values():
             self.ledger.note(self._name(partition), batch, f"the log of {self._who()}")
 
@@ -161,7 +161,7 @@ class TierProbes:
     # -- all replicas --------------------------------------------------------------------------------------------------
 
     def check(self, name: TopicPartition) -> None:
-        """Check that what the replicas of a partition lack is in the bucket."""
+        """Check that the bucket has every record that a replica of the partition lacks."""
         if name[0] in self.ledger.journal.purged:
             return
         self.ledger.entries(name)

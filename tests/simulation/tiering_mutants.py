@@ -21,9 +21,9 @@ from strandline_tiered.protocol_rules import RULES
 
 @dataclass(frozen=True)
 class TieringMutant(Mutant):
-    """A mutant that needs a bucket to be seen.
+    """A mutant that only a tiering schedule detects.
 
-    `total` is the retention of topic `b` in both tiers. `may_lose`: there is a topic with unclean elections, too.
+    `total` is the total retention of topic `b`. `may_lose` adds a topic with unclean elections.
     """
 
     total: dict[str, str] = field(default_factory=dict)
@@ -44,7 +44,7 @@ class TieringMutant(Mutant):
 
 
 def _release_through(end_of: Any) -> list[Patch]:
-    """Let local deletion go as far as `end_of` says of the protocol's state."""
+    """Allow local deletion up to the offset that `end_of` computes from the protocol's state."""
     hear = Archiver.handle
 
     def mutated(self: Archiver, event: Any) -> None:
@@ -70,7 +70,7 @@ def _retention_counts_uploads() -> list[Patch]:
     count = bucket.bytes_from
 
     def mutated(self: Tiering, one: Archiver) -> None:
-        # As Kafka did (KAFKA-17062): an upload that is under way is counted, and so is the segment that is uploaded.
+        # As in KAFKA-17062, count both an upload in flight and the local segment that it copies.
         log = one.partition.log
         under_way = sum(
             log.segments[log.segment_of(upload.start_offset)].size for upload in one.state.uploads
@@ -93,7 +93,7 @@ def _reuses_a_sequence() -> list[Patch]:
 
 
 def _followers_trust_manifests() -> list[Patch]:
-    # What a leader tells them is the end of its manifest, and not what it may release.
+    # The leader reports the end of its manifest to followers, instead of the offset that it may release.
     def through(self: PartitionTier) -> int:
         return max(self._bounds.tiered_through, self.remote.end_offset if self.remote is not None else 0)
 
@@ -138,9 +138,10 @@ def _isolate(when: float, node: int, lasts: float) -> Step:
 
 
 def _deposed_unawares(leader: int, *, successor_writes: bool) -> tuple[Step, ...]:
-    """Have a leader publish a manifest after its successor has read those that there are.
+    """Make a deposed leader publish a manifest after its successor has read the existing ones.
 
-    It and one follower are cut off from the store, its manifests fail for so long. The successor cannot upload meanwhile.
+    The leader and one follower are cut off from the store, and its manifest writes fail for the given time. The successor
+    cannot upload meanwhile.
     """
     follower, successor = (leader + 1) % 3, (leader + 2) % 3
     return (

@@ -48,7 +48,7 @@ def tiered_topics(
     local: dict[str, str] | None = None,
     total: dict[str, str] | None = None,
 ) -> tuple[TopicPlan, ...]:
-    """Return two topics: `a` keeps everything, in the bucket mostly; `b` has `total` as its retention in both tiers."""
+    """Return two topics. `a` keeps all records, mostly in the bucket, and `b` has `total` as its total retention."""
     segments = {"internal.segment.bytes": str(segment_bytes), "remote.storage.enable": "true"}
     short = local if local is not None else {"local.retention.bytes": "600"}
     return (
@@ -58,7 +58,7 @@ def tiered_topics(
 
 
 def tiering_settings(max_unuploaded_age_ms: int = 3_000, scrub_interval_ms: int = 10_000) -> dict[str, str]:
-    """Return the broker settings of a schedule that tiers: everything that is done now and then is done soon."""
+    """Return the broker settings of a tiering schedule, with short intervals for all periodic tasks."""
     return {
         "tiering_max_unuploaded_age_ms": str(max_unuploaded_age_ms),
         "tiering_scrub_interval_ms": str(scrub_interval_ms),
@@ -78,7 +78,7 @@ def _lasting(rng: random.Random) -> float:
 
 
 def _bucket(rng: random.Random) -> dict[str, Any]:
-    """Requests fail, each way with its chance; or all of them do."""
+    """Make bucket requests fail, either all of them or with a probability for each kind of fault."""
     kind = rng.choice(("UNAVAILABLE", "STALLED", "SLOW_DOWN", "LOST_ANSWER", "LATE", "TWICE", "mixed"))
     if kind == "mixed":
         names = ("UNAVAILABLE", "SLOW", "STALLED", "LOST_ANSWER", "LATE", "TWICE", "DAMAGED")
@@ -99,7 +99,7 @@ def _cut_bucket(rng: random.Random) -> dict[str, Any]:
 
 
 def _trap(rng: random.Random) -> dict[str, Any]:
-    """At some request to the bucket, something happens to the broker that sends it."""
+    """Inject a fault into a broker when it sends a certain request to the bucket."""
     return {
         "request": rng.choice((*REQUESTS, "put segment", "put manifest", "delete")),
         "skip": rng.choice((0, 0, 1, 2, 5)),
@@ -110,7 +110,7 @@ def _trap(rng: random.Random) -> dict[str, Any]:
 
 
 def _local_trap(rng: random.Random) -> dict[str, Any]:
-    """A broker ends while it gives up a segment: before or after one of its files goes, or the log start is written."""
+    """Kill a broker while it deletes a local segment, around a file removal or the write of the log start offset."""
     return {
         "node": rng.randrange(BROKERS),
         "skip": rng.randint(0, 8),
@@ -124,7 +124,7 @@ def _wipe(rng: random.Random) -> dict[str, Any]:
 
 
 def _unclean(rng: random.Random) -> dict[str, Any]:
-    """A leader is alone for so long, and then away."""
+    """Isolate a leader for some time, then stop it."""
     return {
         "topic": MAY_LOSE.name,
         "alone": round(rng.uniform(3.0, 7.0), 3),
@@ -134,7 +134,7 @@ def _unclean(rng: random.Random) -> dict[str, Any]:
 
 
 def _delete_records(rng: random.Random) -> dict[str, Any]:
-    """Records go up to some share of what is acknowledged."""
+    """Delete a fraction of the acknowledged records."""
     topic, partition = rng.choice((("a", 0), ("a", 1), ("b", 0)))
     return {"topic": topic, "partition": partition, "share": round(rng.uniform(0.2, 1.0), 2)}
 
@@ -199,7 +199,7 @@ def draw_tiering(seed: int) -> Schedule:
 
 
 def _moved_away_and_back(rng: random.Random) -> list[Step]:
-    """Take a replica from a partition and, a while later, give it one again: a new one begins behind the bucket."""
+    """Remove a replica of a partition and later add one, which then starts at the end of the bucket."""
     at = round(rng.uniform(FIRST_FAULT_S, LAST_FAULT_S - 12), 3)
     place = {"topic": rng.choice("ab"), "partition": 0}
     everybody = rng.sample(range(BROKERS), BROKERS)

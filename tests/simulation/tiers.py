@@ -28,7 +28,7 @@ _JUMP_CHANCE = 0.04
 
 
 class Tiers:
-    """See the module. Made before any broker starts."""
+    """The tiering parts of one run. Create this before any broker starts."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.cluster = cluster
@@ -49,14 +49,14 @@ class Tiers:
         return -1
 
     def holds(self, partition: TopicPartition, value: bytes) -> bool:
-        """Whether a record is known to be committed, wherever it is by now."""
+        """Whether a record is known to be committed, in either tier."""
         number = self.journal.number_of(partition)
         return any(place[0] == number and known == value for place, known in self.journal.seen.items())
 
-    # -- the end -------------------------------------------------------------------------------------------------------
+    # -- final checks --
 
     def missing(self, leader: Partition, reader: ColdReader) -> list[str]:
-        """Return what keeps a partition's tiers from being well, and its reader from being done."""
+        """Describe why a partition's tiers are not healthy yet or its consumer is not done."""
         name = (leader.topic, leader.index)
         position = reader.follower.positions.get(name)
         missing = []
@@ -111,9 +111,9 @@ class Tiers:
         return {offset: batch for offset, batch in offsets if offset < local_start}
 
     def everything(self, leader: Partition) -> list[Read]:
-        """Return all records that ever were committed: those that were deleted by right, the bucket's, and the local ones.
+        """Return every record that was ever committed: the legitimately deleted, the uploaded and the local ones.
 
-        Looks at the same time whether the tiers fit together.
+        This also checks that the tiers fit together.
         """
         name = (self.journal.label(leader.topic, leader.topic_id), leader.index)
         number = self.journal.number_of(name)
@@ -122,7 +122,8 @@ class Tiers:
             self.probes.note_local(leader)
         truth = self.ledger.truth(name)
         local_start = leader.log.start_offset
-        # A manifest that is not looked behind yet may begin later than its leader says.
+        # Until the leader has confirmed a manifest, that manifest may have a higher log start offset than the leader
+        # reports.
         log_start = max(leader.log_start_offset, truth.log_start if truth is not None else 0)
         if log_start < self.journal.deleted[name]:
             self.journal.violation(

@@ -35,7 +35,7 @@ _UNSTABLE = ErrorCode.UNSTABLE_OFFSET_COMMIT
 
 @dataclass(slots=True)
 class Diary:
-    """What one client noted: when it asked for a producer, the first (id, epoch) of that, and each confirmed commit."""
+    """One client's record: when it requested a producer id, its first (id, epoch), and each confirmed commit."""
 
     transactional_id: str
     name: str
@@ -56,16 +56,16 @@ class Diary:
         self.ready_at = loop.time()
 
     def end(self, client: SimClient, fenced: ProducerFenced) -> None:
-        """Take note that the producer is of no use any more."""
+        """Record that the producer is no longer usable."""
         self.fenced_at, self.open_s = client.loop.time(), fenced.open_s
         client.journal.count("producers fenced")
         client.journal.event(f"{self.name} ends: {fenced}")
 
 
 class Writer:
-    """Writes transactions to some partitions until it stops, or somebody takes its transactional id.
+    """Writes transactions to some partitions until it stops or is fenced.
 
-    It begins only what it can also end; who is told to stop at once writes one transaction all the same.
+    It begins only transactions that it can finish, and writes at least one even if it is stopped immediately.
     """
 
     def __init__(
@@ -127,7 +127,7 @@ class Writer:
 
 
 class PlainWriter:
-    """Writes single records without a transaction between those of the others, each once, acknowledged or not."""
+    """Writes single non-transactional records between the transactions, without retries."""
 
     def __init__(
         self, client: SimClient, partitions: list[TopicPartition], transactions: list[Transaction]
@@ -181,7 +181,7 @@ class Copier(GroupMember):
         diary: Diary,
         unaware: Callable[[int], bool],
     ) -> None:
-        """`unaware` is what `GroupMember` knows."""
+        """`unaware` is passed to `GroupMember`."""
         super().__init__(producer.client, group, partitions, unaware)
         self.producer = producer
         self.diary = diary
@@ -191,7 +191,7 @@ class Copier(GroupMember):
         """How many records of each partition's present run are copied, or left to somebody else."""
 
     async def run(self) -> None:
-        """Copy until the client's process ends, or somebody takes its transactional id."""
+        """Copy until the client's process ends or the producer is fenced."""
         client = self.client
         try:
             await client.refresh()
@@ -201,7 +201,7 @@ class Copier(GroupMember):
             self.diary.end(client, fenced)
 
     async def _take_over(self, indexes: list[int]) -> None:
-        """Go on where the group's last transaction ended; one that is not over has to be waited for."""
+        """Resume at the offsets of the group's last transaction, and wait for it if it is still open."""
         client = self.client
         body = {
             "group_id": self.group,
@@ -244,7 +244,7 @@ class Copier(GroupMember):
                 next_beat = client.loop.time() + client.rng.uniform(0.5, 1.5)
 
     async def _copy(self) -> None:
-        """Copy what was read, if anything was."""
+        """Copy the records that were read, if any."""
         client, producer = self.client, self.producer
         ends = {
             partition[1]: run.end

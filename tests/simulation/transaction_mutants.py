@@ -18,7 +18,7 @@ _PLAN = TransactionPlan(writers=(1, 2, 1), copiers=(1, 2), timeout_ms=2_000)
 
 @dataclass(frozen=True)
 class TransactionMutant(Mutant):
-    """A mutant that needs transactions to be seen."""
+    """A mutant that only a schedule with transactions detects."""
 
     plan: TransactionPlan = _PLAN
     seed: int = 0

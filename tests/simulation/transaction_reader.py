@@ -27,7 +27,7 @@ _SEEK_CHANCE = 0.03
 
 @dataclass(slots=True)
 class Run:
-    """What a reader saw of one partition from `start` on, without jumps; `end` is where it would have gone on."""
+    """A consumer's reads of one partition from `start`, without seeks. `end` is its next offset."""
 
     reader: str
     partition: TopicPartition
@@ -38,7 +38,7 @@ class Run:
 
 
 class Told(NamedTuple):
-    """What a leader said of a partition in an epoch: its last stable offset and its high watermark."""
+    """The last stable offset and the high watermark that a leader reported for a partition in an epoch."""
 
     offset: int
     high_watermark: int
@@ -46,10 +46,10 @@ class Told(NamedTuple):
 
 
 class StableOffsets:
-    """The highest last stable offset of each partition that any reader was told: it never falls.
+    """Checks that the last stable offset that consumers see for a partition never decreases.
 
-    A new leader may not know yet how much is committed, markers among that, so its answer may be lower for a while. When it
-    knows as much as the former one, it must not be lower.
+    A new leader may report a lower value for a while, because it does not know yet which records and markers are committed.
+    Once its high watermark has reached that of the previous leader, the value must not be lower.
     """
 
     def __init__(self, journal: Journal) -> None:
@@ -58,11 +58,11 @@ class StableOffsets:
         self._told: dict[TopicPartition, dict[Told, None]] = defaultdict(dict)
 
     def known(self) -> dict[TopicPartition, Told]:
-        """Return what is known before a request."""
+        """Return the values that are known before a request is sent."""
         return dict(self._highest)
 
     def tell(self, partition: TopicPartition, told: Told, before: Told | None) -> None:
-        """Take an answer; `before` is what was known when its request was sent."""
+        """Check a response. `before` holds the values that were known when its request was sent."""
         self._told[partition][told] = None
         if told.offset > told.high_watermark:
             self._journal.violation("stable offset too high", f"{partition}: {told}")
@@ -90,7 +90,7 @@ class StableOffsets:
 
 
 class TransactionFollower(Follower):
-    """Follows partitions for one client; `committed`: as with `isolation.level=read_committed`."""
+    """Consumes partitions for one client. `committed` selects `isolation.level=read_committed`."""
 
     def __init__(self, client: SimClient, stable: StableOffsets, runs: list[Run], *, committed: bool) -> None:
         super().__init__(client)
@@ -143,7 +143,7 @@ class TransactionFollower(Follower):
         return len(run.reads) - before
 
     def _check_place(self, position: Position, header: BatchHeader, fetched: Fetched) -> None:
-        """Nothing is skipped, and nothing comes too early."""
+        """Check that no offset is skipped and no record is delivered too early."""
         where = f"{position.reader} at {position.partition}: {header.base_offset}"
         if header.base_offset > position.offset:
             self.client.journal.violation("skipped", f"{where} after {position.offset}")
@@ -154,7 +154,7 @@ class TransactionFollower(Follower):
 
 
 class TransactionReader:
-    """Reads some partitions without a group, jumps to random places now and then, and pauses."""
+    """Consumes some partitions without a group, with occasional random seeks and pauses."""
 
     def __init__(
         self, client: SimClient, follower: TransactionFollower, partitions: list[TopicPartition]

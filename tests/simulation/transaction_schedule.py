@@ -47,7 +47,7 @@ def _seat(rng: random.Random) -> int:
 
 
 def _too_long(rng: random.Random) -> float:
-    """Short, or longer than a transaction may last."""
+    """Draw a duration that is either short or longer than the transaction timeout."""
     return round(rng.choice((rng.uniform(0.2, 2), rng.uniform(4, 12))), 3)
 
 
@@ -64,7 +64,7 @@ def _client_replaced(rng: random.Random) -> dict[str, Any]:
 
 
 def _coordinator(rng: random.Random) -> dict[str, Any]:
-    """What a coordinator sends takes up to `extra` seconds; `after` its next decision it ends, or stands still."""
+    """Delay a coordinator's messages by up to `extra` seconds, and kill or pause it `after` its next decision."""
     return {
         "seat": _seat(rng),
         "extra": round(rng.uniform(0.2, 2.5), 3),
@@ -93,7 +93,7 @@ def draw_transactions(seed: int) -> Schedule:
     number = seed - TRANSACTION_SEEDS
     tiering = number % 4 == 3
     ordinary = draw_tiering(TIERING_SEEDS + number) if tiering else draw(number)
-    # Nobody deletes records here: what was written is compared with its copy.
+    # No records are deleted in this mode, because the source topic is compared with its copy.
     steps = [step for step in ordinary.steps if step.kind not in ("unclean", "delete-records")]
     steps = rng.sample(steps, min(len(steps), rng.randint(3, 7)))
     steps += [draw_step(rng, TRANSACTION_FAULTS) for _ in range(rng.randint(4, 9))]

@@ -54,7 +54,7 @@ Errors = Callable[[Any], Sequence[ErrorCode]]
 
 
 class ProducerFenced(Exception):  # noqa: N818 - it names what happened
-    """This producer is of no use any more. `open_s` is how long its transaction was open, if that may be why."""
+    """The producer is no longer usable. `open_s` is the age of its transaction, in case a timeout was the cause."""
 
     def __init__(self, text: str, open_s: float = math.inf) -> None:
         super().__init__(text)
@@ -66,7 +66,7 @@ class TransactionFailed(Exception):  # noqa: N818 - it names what happened
 
 
 class TransactionalProducer:
-    """See the module. `version` is that of transactions, 1 or 2."""
+    """A transactional producer. `version` is the transaction version, 1 or 2."""
 
     def __init__(self, client: SimClient, transactional_id: str, *, version: int, timeout_ms: int) -> None:
         self.client = client
@@ -91,7 +91,7 @@ class TransactionalProducer:
         return bool(self._added)
 
     async def start(self) -> None:
-        """Take the transactional id, from whoever has it. Raises ProducerFenced."""
+        """Acquire the transactional id, and fence its previous owner. Raises ProducerFenced."""
         while self.version > 1 and not await self._is_version_2():
             await self._pause()
         await self._take_epoch()
@@ -108,7 +108,7 @@ class TransactionalProducer:
         return any(one.name == "transaction.version" and one.max_version_level >= 2 for one in features)
 
     async def _take_epoch(self) -> None:
-        """Ask for a new epoch; a producer that has one already says so, and is refused if somebody else took the id."""
+        """Request a new epoch. A producer that already has one sends it, and is rejected if it has been fenced."""
         answer = await self._ask(
             ApiKey.INIT_PRODUCER_ID,
             4,
@@ -251,7 +251,7 @@ class TransactionalProducer:
         )
 
     async def end(self, *, commit: bool) -> None:
-        """End the transaction. Raises ProducerFenced; TransactionFailed where it cannot be committed."""
+        """End the transaction. Raises ProducerFenced, or TransactionFailed if it cannot be committed."""
         if self._added:
             on_end, self.on_end = self.on_end, None
             if on_end is not None:
@@ -286,9 +286,10 @@ class TransactionalProducer:
         group: str = "",
         may_be_deleted: bool = False,
     ) -> Any:
-        """Ask the coordinator of the transaction, or of a group, until it has answered.
+        """Send a request to the coordinator of the transaction or of a group, and retry until it responds.
 
-        `may_be_deleted`: the request names a topic that the schedule deletes, so an unknown partition is not retried.
+        `may_be_deleted` means that the request names a topic that the schedule deletes, so an unknown partition is not
+        retried.
         """
         client = self.client
         place = (_GROUP, group) if group else (_TRANSACTION, self.transactional_id)
@@ -323,12 +324,13 @@ class TransactionalProducer:
             await self._pause()
 
     def _judge(self, key: ApiKey, error: ErrorCode) -> None:
-        """Raise what ends the transaction or the producer; return where asking again helps."""
+        """Raise for an error that ends the transaction or the producer. Return if the error is retriable."""
         if error in _ELSEWHERE or error in _AGAIN:
             return
         name = f"{self.client.process.name}: {key.name} {error.name}"
         self.client.journal.event(name)
-        # Who goes on after a lost answer may be refused when the coordinator changes: it keeps only the newest epoch.
+        # A retry after a lost response may be rejected if the coordinator has changed, because only the newest epoch is
+        # stored.
         open_s = math.inf if key is ApiKey.INIT_PRODUCER_ID else self.client.loop.time() - self._began_at
         if error in _FENCED:
             raise ProducerFenced(name, open_s)
@@ -336,7 +338,7 @@ class TransactionalProducer:
             self._answer_lost = True
             raise TransactionFailed(name)
         if error is ErrorCode.INVALID_TXN_STATE and key is ApiKey.END_TXN and self.version > 1:
-            raise ProducerFenced(name, open_s)  # it took too long, and the coordinator aborted it
+            raise ProducerFenced(name, open_s)  # the transaction timed out, and the coordinator aborted it
         self.client.journal.violation("producer refused", name)
         raise ProducerFenced(name)
 

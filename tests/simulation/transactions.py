@@ -31,7 +31,7 @@ Batches = Sequence[bytes]
 
 
 class Transactions:
-    """See the module. `new_client` makes a client on a host, in a process of its own."""
+    """The transactional workload. `new_client` creates a client in its own process on a host."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Transactions:
         new_client: Callable[[str, int], SimClient],
         unaware: Callable[[int], bool],
     ) -> None:
-        """`unaware` says of a broker whether it takes itself for the group's coordinator and is wrong."""
+        """`unaware` returns whether a broker wrongly believes that it is the group's coordinator."""
         self.cluster = cluster
         self.journal = cluster.journal
         self.plan = plan
@@ -62,7 +62,7 @@ class Transactions:
         self._runs: list[Run] = []
 
     def start(self) -> None:
-        """Let all clients begin."""
+        """Start all clients."""
         for number, committed in enumerate(self.plan.readers):
             client = self._new_client(f"reader-{number}", 0)
             follower = TransactionFollower(client, self._stable, self._runs, committed=committed)
@@ -80,10 +80,10 @@ class Transactions:
         else:
             await Writer(producer, self._written, self.history.transactions, diary).run()
 
-    # -- the end -------------------------------------------------------------------------------------------------------
+    # -- final checks --
 
     def missing(self, leader_of: Callable[[TopicPartition], Partition | None]) -> list[str]:
-        """Return who waits, and for what."""
+        """Describe the clients that are still waiting, and why."""
         missing = self.seats.unfinished()
         for partition in (*self._written, *self._copied):
             leader = leader_of(partition)
@@ -105,7 +105,7 @@ class Transactions:
         return missing
 
     def finish(self, batches_of: Callable[[TopicPartition], Batches], *, clocks_jump: bool) -> None:
-        """Compare what clients did and saw with what is there. Where clocks jump, a transaction may end too early."""
+        """Compare the clients' histories with the final logs. If clocks jump, a transaction may time out early."""
         diaries = self.seats.diaries
         for diary in () if clocks_jump else fenced_for_nothing(diaries, self.plan.timeout_ms / 1000):
             self.journal.violation("fenced for nothing", f"{diary.name} after {diary.open_s:.3f} s")
@@ -134,9 +134,10 @@ class Transactions:
 
 
 def lives_of(diaries: Iterable[Diary]) -> list[Life]:
-    """Return the clients that had a producer, each transactional id's in the order of their epochs.
+    """Return the clients that had a producer, ordered by epoch for each transactional id.
 
-    A client that hears late that it has the id may have lost it before: it counts as ready no later than its successor.
+    A client whose InitProducerId response is delayed may already be fenced, so it counts as ready no later than its
+    successor.
     """
     lives: list[Life] = []
     ready_at: dict[str, float] = {}
@@ -149,7 +150,7 @@ def lives_of(diaries: Iterable[Diary]) -> list[Life]:
 
 
 def fenced_for_nothing(diaries: Sequence[Diary], timeout_s: float) -> list[Diary]:
-    """Return who lost its producer though nobody else asked for one, and its transaction was open for a short time only."""
+    """Return the clients that were fenced although they had no successor and their transaction had not timed out."""
     return [
         diary
         for diary in diaries
@@ -164,7 +165,7 @@ def fenced_for_nothing(diaries: Sequence[Diary], timeout_s: float) -> list[Diary
 
 
 def ends_of(batches: Batches) -> list[tuple[int, int]]:
-    """Return the first offset of each transaction that has a marker, and where that is."""
+    """Return the first offset and the marker offset of each transaction that has a marker."""
     first: dict[int, int] = {}
     ends: list[tuple[int, int]] = []
     for header in map(read_header, batches):
@@ -176,9 +177,9 @@ def ends_of(batches: Batches) -> list[tuple[int, int]]:
 
 
 def sort_records(partition: int, batches: Batches) -> tuple[list[Read], list[Read]]:
-    """Return the records of a log that are committed, and all of them, as its markers say.
+    """Return the committed records of a log according to its markers, and all of its records.
 
-    What has no marker is not committed.
+    A transaction without a marker is not committed.
     """
     committed: list[Read] = []
     everything: list[Read] = []
