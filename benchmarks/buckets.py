@@ -54,7 +54,7 @@ class Bucket(ABC):
     """A bucket that stores segment objects."""
 
     label: str
-    """What the table calls it."""
+    """The name in the results table."""
 
     @abstractmethod
     def options(self) -> list[str]:

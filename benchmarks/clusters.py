@@ -39,7 +39,7 @@ class Cluster(ABC):
     """Three local brokers with the ids 0 to 2. Signals go only to processes that this object started."""
 
     label: str
-    """What the table calls it."""
+    """The name in the results table."""
 
     @property
     def bootstrap(self) -> str:

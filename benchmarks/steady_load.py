@@ -34,8 +34,10 @@ CLIENT = {
     "socket.timeout.ms": 1000,
     "log_level": 0,
 }
-"""librdkafka told to look for a new leader at once and to give up on a silent one after a second: what is measured
-then is the cluster and not the client's defaults (100 ms of back-off, 60 s for a silent connection)."""
+"""Makes librdkafka look for a new leader immediately and abandon a silent one after a second.
+
+The results then measure the cluster instead of the client's defaults, which are a backoff of 100 ms and a timeout of 60 s.
+"""
 
 
 class SteadyLoad:
@@ -45,7 +47,7 @@ class SteadyLoad:
         self.failures: Counter[str] = Counter()
         """Records that were reported as not delivered, by error."""
         self.client_errors: Counter[str] = Counter()
-        """What the client noticed and went on from: closed connections, time-outs."""
+        """Errors from which the client recovered, such as closed connections and timeouts."""
         self._topic = topic
         self._interval_s = interval_s
         # The send time and the acknowledgement time of every record, in order of acknowledgement.

@@ -74,11 +74,11 @@ class Broker(ABC):
     """A single-node cluster. `start` may be called again after `stop`, and keeps the data."""
 
     label: str
-    """What the table calls it."""
+    """The name in the results table."""
     login: Login | None = None
-    """How the load gets in, where the broker asks for that."""
+    """The load's credentials, if the broker requires authentication."""
     client_port = 0
-    """Where the load goes, unless to `port`."""
+    """The port for the load, if it differs from `port`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory

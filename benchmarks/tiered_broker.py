@@ -26,7 +26,7 @@ _REST_S, _REST_SHARE = 1.0, 0.1
 _CONFIG = {"log_retention_check_interval_ms": "200"}
 _STAYS = {"retention.ms": "-1"}
 TIERED = {**_STAYS, "remote.storage.enable": "true", "local.retention.bytes": "1"}
-"""Topic settings: everything that is sealed goes to the bucket, and off the disk at once."""
+"""Topic settings with which every sealed segment is uploaded and then immediately deleted locally."""
 
 
 class TieredBroker(Strandline):

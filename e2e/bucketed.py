@@ -17,7 +17,7 @@ PARTITIONS = 3
 RECORD_BYTES = 2000
 SEGMENT_BYTES = 1 << 20
 Bucket = dict[str, str]
-"""What E2E_S3_* say: endpoint, host_endpoint, bucket, access_key, secret_key."""
+"""The values of E2E_S3_*: endpoint, host_endpoint, bucket, access_key and secret_key."""
 
 
 def secret(bucket: Bucket) -> dict[str, Any]:

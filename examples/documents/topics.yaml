@@ -1,4 +1,4 @@
-# The newest text of every document stays, so that a new step can begin with all of them.
+# Compaction keeps the latest text of every document, so that a new stage can start with all of them.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:
@@ -11,7 +11,7 @@ spec:
   config:
     cleanup.policy: compact
 ---
-# Between two steps nothing has to be kept for long.
+# Records between two stages need only a short retention.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

@@ -8,7 +8,7 @@ spec:
   partitions: 1 # all events in one order
   replicas: 3
   config:
-    retention.ms: "-1" # the events are the data: keep them for ever
-    # So small that old events move to the bucket while you watch. Real topics do well with the defaults.
+    retention.ms: "-1" # the events are the only copy of the data, so keep them forever
+    # These limits are tiny so that old events move to the bucket during the example. Real topics can use the defaults.
     segment.bytes: 1MiB
     local.retention.ms: 1s

@@ -1,4 +1,4 @@
-# Each transfer is one record; it is booked as two, which are there together or not at all.
+# Each transfer is one record. It is booked as two records in one transaction.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

@@ -8,6 +8,6 @@ spec:
   partitions: 3
   replicas: 3
   config:
-    # By size, not by age: lines keep the time at which they were logged, and those of this example are old.
+    # Retention is by size, because lines keep their original timestamps and those of this example are old.
     retention.ms: "-1"
     retention.bytes: 1GiB

@@ -10,7 +10,7 @@ spec:
   config:
     retention.ms: 7d
 ---
-# Few records, each of which somebody may ask for months later.
+# Alarms are rare, and may still be needed months later.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

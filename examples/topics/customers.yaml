@@ -1,5 +1,5 @@
-# A compacted topic: the last record of every key stays. (A topic whose name Kubernetes does not allow, such as User_events, gets
-# another metadata.name, and its own in spec.topicName.)
+# A compacted topic, which keeps the last record of every key. If Kubernetes does not allow a topic's name, such as User_events,
+# choose another metadata.name and put the topic's name in spec.topicName.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

@@ -1,5 +1,5 @@
-# A topic for events that matter: many partitions, on three brokers each, kept for a month. acks=all is answered when two of
-# them have a record, so that one broker may be down without anybody noticing.
+# A topic for important events: many partitions with three replicas each, kept for a month. With acks=all, a record is acknowledged
+# once at least two replicas have it, so the topic stays writable while one broker is down.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

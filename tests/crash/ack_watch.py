@@ -19,9 +19,9 @@ class AckWatch:
         self._acks_taken = 0
         self._sent_at: dict[Key, float] = {}
         self._acked: dict[int, list[float]] = defaultdict(list)
-        """Per partition when something was acknowledged, rising."""
+        """The acknowledgement times of each partition, in ascending order."""
         self._sent: dict[int, list[float]] = defaultdict(list)
-        """Per partition when that had been sent."""
+        """The corresponding send times."""
 
     def update(self) -> None:
         """Process new entries. Acknowledgements are read first, so that their sends are already in the history."""

@@ -67,7 +67,7 @@ class Neighbour:
     rng: random.Random
     rounds: int = 0
     answers: Counter[str] = field(default_factory=Counter)
-    """How often each error code, or none, came, and how often connections ended."""
+    """The counts of each error code, of missing responses, and of closed connections."""
 
     def connect(self, address: tuple[str, int] | None = None) -> socket.socket:
         return socket.create_connection(

@@ -34,7 +34,7 @@ class Snapshot:
 
     partitions: dict[Place, PartitionState] = field(default_factory=dict)
     compacted: frozenset[str] = frozenset()
-    """Topics whose replicas compact by themselves."""
+    """The topics whose replicas are compacted independently."""
     leases: dict[int, BrokerLease] = field(default_factory=dict)
 
     def led_by(self, brokers: frozenset[int], topic: str) -> frozenset[int]:

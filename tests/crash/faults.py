@@ -32,7 +32,7 @@ class Fault:
     kind: str
     what: str
     partitions: frozenset[int]
-    """Of the watched topic: those whose leader it hit."""
+    """The partitions of the watched topic whose leader the fault hit."""
     at: float
     lasts_s: float = 0.0
     heal: Callable[[], None] = _nothing

@@ -28,7 +28,7 @@ PARTITIONS = 4
 PIPELINED = 50
 
 Write = Callable[[str, int], str]
-"""Writes one record to a partition and returns why it could not, or nothing."""
+"""Writes one record to a partition, and returns the error or an empty string."""
 
 
 def create(bootstrap: str, names: Iterable[str], partitions: int, replicas: int) -> None:

@@ -20,7 +20,7 @@ from tests.crash.storm_worker import AIOKAFKA, LIBRDKAFKA, Slot, WorkerSpec
 TOPIC = "nemesis-groups"
 PARTITIONS = 4
 LONGEST_WAIT_S = 180.0
-"""Until a record reaches a group: the longest faults, a rebalance, and the clients' own patience."""
+"""The time limit for a record to reach a group. It covers the longest faults, a rebalance and client timeouts."""
 _PROBE_EVERY_S = 3.0
 _READ_UP_S = 120.0
 _END_S = 60.0

@@ -41,9 +41,10 @@ UNKNOWN_OFFSET = -1
 UNREPLICATED = frozenset(
     ("lost", "moved", "duplicated", "reordered", "acked twice", "one offset for two", "offset went back")
 )
-"""What `acks=1` without idempotence permits: an acknowledged record may go with its leader, a retry may repeat it.
+"""The violations that `acks=1` without idempotence permits.
 
-What consumers saw must stay all the same: they see committed records only.
+An acknowledged record may be lost with its leader, and a retry may duplicate a record. Consumed records must still survive,
+because consumers see only committed records.
 """
 
 

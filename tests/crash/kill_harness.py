@@ -34,9 +34,9 @@ class Outcome:
     findings: list[str] = field(default_factory=list)
     client_errors: Counter[str] = field(default_factory=Counter)
     outages_s: list[float] = field(default_factory=list)
-    """From a kill to the next acknowledgement, the supervisor's back-off included."""
+    """The time from each kill to the next acknowledgement, including the supervisor's backoff."""
     recoveries_s: list[float] = field(default_factory=list)
-    """From the start of the next process to the next acknowledgement."""
+    """The time from each restart to the next acknowledgement."""
     duration_s: float = 0.0
     logs: str = ""
 

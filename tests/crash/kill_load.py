@@ -34,7 +34,7 @@ CLIENT: dict[str, Any] = {
     "log_level": 2,
 }
 LOST_PLACE = (KafkaError._AUTO_OFFSET_RESET, KafkaError.OFFSET_OUT_OF_RANGE)
-"""What a consumer is told that shall go to an offset that there is not."""
+"""The errors that a consumer gets for an offset that is out of range."""
 _CODECS = ("none", "lz4", "zstd", "snappy", "gzip")
 
 
@@ -47,16 +47,16 @@ class Plan:
     partitions: int = 6
     producers: int = 3
     records_per_s: int = 400
-    """Per producer: bounds the memory that a history takes."""
+    """The rate of each producer, which limits the memory of the history."""
     max_gap_s: float = 2.0
     topic: str = TOPIC
     replicas: int = 1
     min_isr: int = 1
     acks: str = "all"
-    """With anything but `all` producers are not idempotent either."""
+    """Any value other than `all` also disables idempotence."""
     segment_bytes: int = 1 << 30
     tiered: bool = False
-    """Keep records of the last seconds on volumes, all others in the bucket alone."""
+    """Whether to keep only the last few seconds of records on the volumes, and the rest only in the bucket."""
 
 
 class Load:

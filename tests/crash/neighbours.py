@@ -37,12 +37,12 @@ from tests.harness.dev_cluster import DevCluster
 ORDINARY_TOPIC = "ordinary"
 PARTITIONS = 3
 PACKED_TOPIC = "packed"
-"""A topic with a `compression.type`, for which the broker has to look into batches."""
+"""A topic with a `compression.type`, whose batches the broker must decompress."""
 BROKERS = 3
 RECORDS_PER_S = 100
 PATIENCE_S = 60.0
 SOCKETS_SPARE = 10
-"""What brokers may open among themselves meanwhile."""
+"""An allowance for the connections that brokers open to each other during the run."""
 COUNTERS = {
     "strandline_limits_reached_total": "refused at limit",
     "strandline_net_connections_closed_total": "connections closed",
@@ -56,12 +56,12 @@ class Extent:
 
     seconds: float = 30.0
     connections: int = 6_000
-    """That say nothing, to all brokers together."""
+    """The number of silent connections to all brokers together."""
     topics: int = 1_000
     partitions: int = 1_000
-    """Of each of these topics."""
+    """The partitions of each of these topics."""
     members: int = 600
-    """Of groups, each with nearly 1 MiB of metadata."""
+    """The number of group members, each with nearly 1 MiB of metadata."""
 
 
 class OrdinaryClients:
@@ -70,11 +70,11 @@ class OrdinaryClients:
     def __init__(self, bootstrap: str) -> None:
         self.history = History()
         self.errors: Counter[str] = Counter()
-        """What the clients met and got over by themselves."""
+        """Errors from which the clients recovered by themselves."""
         self.failures: list[str] = []
         self.read_at: dict[Key, float] = {}
         self.arrivals: list[tuple[float, float]] = []
-        """When a new connection was begun, and how long its first answer took."""
+        """The start time of each new connection, and the latency of its first response."""
         self._bootstrap = bootstrap
         self._stop = threading.Event()
         self._produced = threading.Event()
@@ -253,7 +253,7 @@ class Outcome:
     verdict: Verdict
     failures: list[str]
     changes: list[str]
-    """Of Leases and leaders."""
+    """The changes of Leases and leaders."""
     longest_renewal_s: dict[int, float]
     client_errors: Counter[str]
     refusals: dict[str, Counter[str]]

@@ -28,9 +28,9 @@ from tests.crash.nemesis_report import Measured, NemesisOutcome
 from tests.crash.replica_logs import compare_all
 
 STUCK_S = 90.0
-"""Longest time without a write once nothing is broken any more."""
+"""The longest allowed time without a write after all faults are healed."""
 WELL_S = 180.0
-"""Longest time until all replicas are in sync once nothing is broken any more."""
+"""The longest allowed time until all replicas are in sync after all faults are healed."""
 DEFAULT_KINDS = tuple(kind for kind in KINDS if kind != "partition")
 _VOLUME_BYTES_PER_MINUTE = 40 << 20
 _TICK_S = 0.02
@@ -66,7 +66,7 @@ class Nemesis:
         self._rng = random.Random(plan.load.seed)
         self._started_at = time.monotonic()
         self._pending: list[Fault] = []
-        """Done, and not measured yet."""
+        """Faults that have been injected but not yet measured."""
 
     def run(self) -> None:
         """Inject faults until the time is up, then undo them all."""

@@ -31,7 +31,7 @@ class LoadPlan:
     replicas: int = 3
     min_isr: int = 2
     records_per_s: int = 250
-    """By all producers together."""
+    """The total rate of all producers."""
     groups: bool = True
 
 

@@ -41,9 +41,9 @@ class NemesisOutcome:
     counts: dict[str, int] = field(default_factory=dict)
     client_errors: Counter[str] = field(default_factory=Counter)
     well_after_s: float | None = None
-    """From the end of the last fault until every partition had its leader and a full ISR."""
+    """The time from the end of the last fault until every partition had a leader and a full ISR."""
     held_up_s: float = 0.0
-    """Longest time that the nemesis itself did not get to run: on so busy a machine brokers lose their Leases too."""
+    """The longest stall of the nemesis itself. On a machine that busy, brokers lose their Leases too."""
     logs: str = ""
 
     @property

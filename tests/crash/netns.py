@@ -19,7 +19,7 @@ from tests.crash.fault_network import Heal
 
 _NOBODY = "02:00:00:00:ff:ff"
 HOST = -1
-"""The host's end, where clients are, among the numbers of brokers."""
+"""Stands for the host, where the clients run, wherever a broker id is expected."""
 _SHAPES = ("5mbit", "1mbit", "256kbit")
 
 

@@ -61,7 +61,7 @@ class World:
     next_producer_id: int = 1000
     was_clean: bool = False
     pages_dropped: bool = False
-    """A sync failed, so that the page cache shows what is not on the disk, and the log was not reopened since."""
+    """Whether a sync has failed since the log was opened, so the page cache has data that is not on disk."""
     written_ends: dict[str, int] = field(default_factory=dict)
     """By topic, the end of the records that `flush: Replicated` has acknowledged. They survive `kill -9`."""
     history: list[str] = field(default_factory=list)

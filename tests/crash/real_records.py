@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 PIECE_BYTES = 16 << 10
-"""Of a file that is longer, in one record."""
+"""The maximum size of a record. Longer files are split."""
 DIGEST_BYTES = 16
 FOLDERS = (Path("/usr/share"), Path("/usr/lib"), Path(sysconfig.get_paths()["purelib"]), Path("/usr/bin"))
 
@@ -55,7 +55,7 @@ class Source:
         self._folders = folders
         self._packages = packages
         self.repeats = 0
-        """Times that everything there is has come already."""
+        """How often the source has been exhausted."""
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         while True:

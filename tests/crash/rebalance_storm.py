@@ -35,18 +35,21 @@ from tests.crash.storm_worker import AIOKAFKA, LIBRDKAFKA, SESSION_TIMEOUT_MS, S
 from tests.harness.dev_cluster import DevCluster
 
 LONGEST_WAIT_S = 60.0
-"""Bound on the time from a record's acknowledgement to its first delivery in each group, kills included."""
+"""The time limit from a record's acknowledgement to its first delivery in each group, including kills."""
 SETTLE_S = 90.0
 FENCING_S = 30.0
-"""So long after a kill a static member may be fenced. One that rejoins while its group rebalances gets its new id
-before that is written with the next assignment; a broker that dies in between comes back with the old id. The same
-happens with Apache Kafka; applications start such a consumer anew, and so do members here."""
+"""How long after a kill a static member may be fenced.
+
+A static member that rejoins during a rebalance gets its new id before that id is written with the next assignment. A broker
+that dies in between restarts with the old id. Apache Kafka behaves the same way. Applications restart such a consumer, and
+so does the storm.
+"""
 TOPICS = 4
 SLOTS_PER_WORKER = 25
 SECONDS_PER_LEAVE = 6.0
-"""Per group, on average."""
+"""The mean interval between two members leaving one group."""
 SECONDS_PER_DEATH = 20.0
-"""Of one worker process, on average."""
+"""The mean interval between two kills of one worker process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +109,7 @@ class StormOutcome:
     kills: int = 0
     worker_deaths: int = 0
     fenced: int = 0
-    """Static members that a kill of the broker left with an id that it does not know."""
+    """Static members whose id the broker lost in a kill."""
     drain_s: float = 0.0
     duration_s: float = 0.0
     findings: list[str] = field(default_factory=list)
@@ -178,7 +181,7 @@ class Worker:
         self.process: subprocess.Popen[bytes] | None = None
         self.restart_at = 0.0
         self.journals: list[tuple[Path, float]] = []
-        """Journals of processes that ended, and when they did."""
+        """The journals of exited processes, with their exit times."""
 
     def start(self, *, start_within_s: float) -> None:
         """Start the next process."""

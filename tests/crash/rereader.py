@@ -12,7 +12,7 @@ from tests.crash.kill_load import CLIENT, LOST_PLACE, decode
 from tests.crash.seen_records import ReadPass, SeenRecords
 
 WHOLE_PASS_RECORDS = 60_000
-"""A topic with more records per pass than this is read from random offsets on: passes must not become ever longer."""
+"""Above this number of records, passes start at random offsets so that they do not keep getting longer."""
 _REST_S = 1.0
 
 

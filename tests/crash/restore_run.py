@@ -53,7 +53,7 @@ OPTIONS = (
 IN_BUCKET_S = 120.0
 READ_S = 120.0
 MORE = 500
-"""Records that are written to each partition afterwards."""
+"""The records that are written to each partition after the restore."""
 _MIB = 1 << 20
 _MANY = 20
 
@@ -331,7 +331,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     with tempfile.TemporaryDirectory() as directory:
         outcome = run(Path(directory), mb=arguments.mb)
-    print(outcome)  # noqa: T201 - the answer
+    print(outcome)  # noqa: T201 - the result of the run
     return 1 if outcome.findings else 0
 
 

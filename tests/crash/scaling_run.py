@@ -30,11 +30,11 @@ from tests.crash.replica_logs import compare_all
 from tests.harness.ports import reserve_ports
 
 STEP_S = 240.0
-"""Longest time that a step may take, on a machine that is busy with other things."""
+"""The time limit for one step, which allows for a busy machine."""
 BEGUN_S = 60.0
-"""Longest time until the first partition moves."""
+"""The time limit until the first partition moves."""
 AWAY_S = 6.0
-"""How long the bucket is away."""
+"""The duration of the bucket outage."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,14 +75,14 @@ class StormHistory:
     acks: dict[int, tuple[Place, int, float]] = field(default_factory=dict)
     """number -> (partition, offset, when it was acknowledged)"""
     ends: dict[Place, int] = field(default_factory=dict)
-    """The log ends when nobody produces any more."""
+    """The log end offsets after all producers have stopped."""
     deliveries: dict[Register, list[Delivery]] = field(default_factory=lambda: defaultdict(list))
     commits: dict[Register, list[Commit]] = field(default_factory=lambda: defaultdict(list))
     takeovers: dict[Register, list[OffsetRead]] = field(default_factory=lambda: defaultdict(list))
-    """Where members began to read after they got a partition."""
+    """The offsets at which members began to read newly assigned partitions."""
     probes: dict[Register, list[OffsetRead]] = field(default_factory=lambda: defaultdict(list))
     ends_seen: list[tuple[Register, int, int, str]] = field(default_factory=list)
-    """(register, committed, log end read after it, who)"""
+    """(register, committed offset, log end offset that was read afterwards, reader)"""
 
 
 @dataclass(slots=True)

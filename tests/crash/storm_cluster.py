@@ -111,7 +111,7 @@ class GroupView:
     state: str
     members: int
     owned: list[Place]
-    """By all members; a partition with two owners is there twice."""
+    """The partitions of all members. A partition with two owners appears twice."""
 
     def fault(self, members: int, places: Collection[Place]) -> str:
         """Return why the group is not stable with the given size and one owner per partition, or nothing if it is."""

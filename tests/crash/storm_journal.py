@@ -27,7 +27,7 @@ from typing import Any
 from tests.crash.storm_check import Commit, Delivery, OffsetRead, Place, Register, StormHistory
 
 IN_FLIGHT_S = 10.0
-"""A request may still take effect for so long after its sender gave up or died."""
+"""How long a request may still take effect after its sender has given up or died."""
 
 
 class Journal:
@@ -54,7 +54,7 @@ class StormCounts:
     errors: Counter[str] = field(default_factory=Counter)
     failed_commits: Counter[str] = field(default_factory=Counter)
     fatal: list[tuple[float, str, str]] = field(default_factory=list)
-    """(time, consumer, text) of errors after which a consumer is of no use."""
+    """The (time, consumer, text) of each fatal consumer error."""
 
 
 @dataclass(slots=True)
@@ -64,7 +64,7 @@ class _Member:
     group: str
     assigned_at: dict[Place, float] = field(default_factory=dict)
     fresh: set[Place] = field(default_factory=set)
-    """Partitions of which nothing was delivered since they were assigned."""
+    """Partitions that have had no delivery since they were assigned."""
     open_commits: dict[int, tuple[float, list[tuple[Place, int]]]] = field(default_factory=dict)
 
 

@@ -42,13 +42,15 @@ BROKERS = 3
 FROM_BUCKET = 0.95
 _MIB = 1 << 20
 _OPEN_SEGMENTS = 3
-"""Segments that a partition may have here besides: the open one, one that is uploaded, one that waits to be deleted."""
+"""The additional local segments of a partition: one active, one being uploaded, and one awaiting deletion."""
 _SEGMENTS = 750
-"""Small enough that what stays local is less than a twentieth."""
+"""Makes segments small enough that less than a twentieth of the data stays local."""
 _SETTLE_S = 120.0
 _LAG_S = 3.0
-"""What is written within this time may be on the disk besides: brokers look after uploads twice a second, and after what
-they may delete once in `log_retention_check_interval_ms`."""
+"""The data written in this time may be on disk in addition.
+
+Brokers check for uploads twice a second, and for deletable segments once per `log_retention_check_interval_ms`.
+"""
 _SILENCE_S = 60.0
 _START_S = 60.0
 
@@ -395,7 +397,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     else:
         with tempfile.TemporaryDirectory() as directory:
             outcome = run(arguments, Path(directory))
-    print(outcome)  # noqa: T201 - the answer
+    print(outcome)  # noqa: T201 - the result of the run
     return 1 if outcome.findings else 0
 
 

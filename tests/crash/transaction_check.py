@@ -71,7 +71,7 @@ class TransactionVerdict:
     confirmed: int = 0
     aborted: int = 0
     unknown: int = 0
-    """Transactions whose end nobody heard, most of them of clients that were killed."""
+    """Transactions with an unknown outcome, mostly of clients that were killed."""
     scanned: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     examples: list[str] = field(default_factory=list)

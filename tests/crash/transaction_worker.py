@@ -34,9 +34,9 @@ from tests.crash.storm_worker import Control
 
 WRITTEN, COPIED, GROUP = "written", "copied", "copiers"
 TIMEOUT_MS = 10_000
-"""After so long the coordinator aborts a transaction."""
+"""The timeout after which the coordinator aborts a transaction."""
 PATIENCE_S = 60.0
-"""How long a request is tried again."""
+"""How long a request is retried."""
 _ABORTED_SHARE = 0.15
 
 

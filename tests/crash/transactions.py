@@ -48,13 +48,13 @@ from tests.crash.transaction_worker import COPIED, GROUP, TIMEOUT_MS, WRITTEN, C
 ORDINARY_ENDS = frozenset(
     ("_FENCED", "_STATE", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "INVALID_TXN_STATE", "_TIMED_OUT")
 )
-"""How clients end that have a successor, that stood still for longer than a transaction may last, or that got no answer.
+"""The expected fatal errors of clients that were replaced, paused beyond the transaction timeout, or got no response.
 
-A client that was fenced in the background hears _STATE from its next call. Librdkafka also ends when it aborts before the
-coordinator knows of any partition (INVALID_TXN_STATE), with Kafka as well.
+A client that was fenced in the background gets _STATE from its next call. librdkafka also fails with INVALID_TXN_STATE if
+it aborts before the coordinator knows of any partition, as it does with Kafka.
 """
 STALE_S = 15.0
-"""A broker that stood still may show former committed offsets until it learns that others coordinate now."""
+"""A broker that was paused may return stale committed offsets until it learns that it is no longer the coordinator."""
 _SETTLE_S = TIMEOUT_MS / 1000 + 50
 
 
@@ -69,7 +69,7 @@ class TransactionPlan:
     readers: int = 1
     partitions: int = 4
     mean_gap_s: float = 3.0
-    """Between two faults of clients; brokers have one at a time, and as long to recover."""
+    """The mean time between two client faults. Broker faults come one at a time, with the same time to recover."""
     tiered: bool = False
     min_commits: int = 0
     """The run continues after `minutes` until the writers have committed this many transactions."""
@@ -83,7 +83,7 @@ class TransactionOutcome:
     verdict: TransactionVerdict = field(default_factory=TransactionVerdict)
     faults: Counter[str] = field(default_factory=Counter)
     ends: Counter[str] = field(default_factory=Counter)
-    """Errors after which clients were of no use."""
+    """The clients' fatal errors."""
     errors: Counter[str] = field(default_factory=Counter)
     findings: list[str] = field(default_factory=list)
     copied: int = 0

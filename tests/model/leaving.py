@@ -20,9 +20,9 @@ from strandline_broker.cluster.model import ClusterState, Leaving
 
 BROKER = 4
 ROUNDS = 3
-"""Rounds of leaving are below it."""
+"""The exclusive upper limit of leaving rounds."""
 PLACEMENTS = 2
-"""So often somebody places the partition on the broker."""
+"""How often the partition may be placed on the broker."""
 RESTARTS = 2
 
 

@@ -87,7 +87,7 @@ class Replication:
             yield f"starts at {through}", copied._replace(start=through, log_start=log_start)
 
     def commits(self, brokers: list[Broker], promise: Promise) -> Iterator[tuple[str, int, After, Promise]]:
-        """Return how leaders acknowledge all that they have, and how recoveries end: number of the broker, and both."""
+        """Return the acknowledgement and end-of-recovery steps, each with the broker's number, its part and the promise."""
         for broker in brokers:
             if broker.machine == NO_MACHINE:
                 continue

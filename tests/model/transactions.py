@@ -545,7 +545,7 @@ WORLDS = (
     Bounds(late_records=True, late_markers=1, successors=0),
     Bounds(late_markers=1, late_ends=1, time_outs=1, successors=0),
 )
-"""Nothing is found in them with all rules on. With version 1 every request arrives before the next transaction begins."""
+"""These have no violation with all rules enabled. In version 1, every request arrives before the next transaction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from strandline_broker.wire import cold
 # Garbage collection does not free everything that a schedule leaves behind, so worker processes are replaced regularly.
 _SCHEDULES_PER_PROCESS = 250
 COUNTED_FAULTS = ALL_FAULTS | frozenset(TRANSACTION_FAULTS)
-"""What is done to clusters and clients, administration apart."""
+"""The faults of clusters and clients, without administration."""
 
 
 @dataclass(frozen=True)

@@ -52,11 +52,11 @@ T = TypeVar("T")
 
 BUCKET_HOST = "bucket"
 SERVICE_S = (0.002, 0.03)
-"""What a request takes at the bucket, beside its ways."""
+"""The time that the bucket takes for a request, excluding network latency."""
 MAX_LATE_S = 8.0
-"""So much later, at most, lands what its sender does not wait for."""
+"""The maximum delay with which an abandoned request takes effect."""
 RETRIES = RetryPolicy(deadline_s=8.0, attempt_timeout_s=2.0, longest_wait_s=2.0)
-"""What `open_store` does, at the pace of a schedule."""
+"""The retry policy of `open_store`, scaled to the duration of a schedule."""
 _KINDS = {SegmentName: "segment", ManifestName: "manifest", ClaimName: "claim", PageName: "page"}
 
 REQUESTS = ("put segment", "put manifest", "put claim", "put page", "list", "get", "delete")
@@ -75,7 +75,7 @@ class Trap:
     skip: int
     when: str
     spring: Callable[[str], None]
-    """What happens to the host that sends it."""
+    """Injects the fault into the host that sent the request."""
 
 
 class Bucket:

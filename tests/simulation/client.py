@@ -41,7 +41,7 @@ class SimClient:
         self.loop = asyncio.get_running_loop()
         self.leaders: dict[TopicPartition, Leader] = {}
         self.stopping = False
-        """No new work; finish what is under way."""
+        """Whether the client must finish its current work and start no more."""
         self._network = network
         self._bootstrap = bootstrap
         self._brokers: dict[int, tuple[str, int]] = {}

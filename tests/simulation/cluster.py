@@ -119,9 +119,9 @@ class Cluster:
             node.in_use = False
         self.controllers = [ControllerHost(self, number, random.Random(rng.random())) for number in range(2)]
         self.bucket: Bucket | None = None
-        """Where sealed segments go, if the schedule tiers; set before brokers start."""
+        """The bucket of a tiering schedule. It must be set before brokers start."""
         self.tells_of_ends = True
-        """Whether somebody (a kubelet) tells controllers of processes that ended."""
+        """Whether controllers are notified of process exits, as by a kubelet."""
 
     @property
     def bootstrap(self) -> list[tuple[str, int]]:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 EARLIEST = -2
 _REMEMBERED = 100
-"""Records per partition whose times it may ask for."""
+"""The number of records per partition whose timestamps the consumer may look up."""
 
 
 class ColdReader:

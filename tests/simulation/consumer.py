@@ -33,7 +33,7 @@ class Position:
     """The highest offset that any run reached."""
     epoch: int = -1
     high_watermark: int = -1
-    """The highest that was told in `epoch`."""
+    """The highest high watermark that was reported in `epoch`."""
     runs: int = 0
 
 
@@ -44,9 +44,9 @@ class Follower:
         self.client = client
         self.positions: dict[TopicPartition, Position] = {}
         self.on_record: Callable[[TopicPartition, int, int], None] | None = None
-        """Told of the partition, offset and timestamp of every record."""
+        """Called with the partition, offset and timestamp of every record."""
         self.committed = False
-        """Whether only records of committed transactions are asked for (`TransactionFollower`)."""
+        """Whether to fetch with `read_committed` (see `TransactionFollower`)."""
 
     def assign(self, partitions: dict[TopicPartition, int]) -> None:
         """Consume these partitions from these offsets."""

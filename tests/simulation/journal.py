@@ -16,7 +16,7 @@ TopicPartition = tuple[str, int]
 
 MAX_EXAMPLES = 20
 OPERATIONS = ("produce requests", "acks=1 requests", "fetch requests", "commits", "group joins")
-"""What is counted as an operation of a client; metadata, heartbeats and the like are not."""
+"""The requests that count as client operations. Metadata, heartbeats and similar requests do not."""
 
 
 @dataclass(slots=True)
@@ -90,11 +90,11 @@ class Journal:
     """The timestamps (ms) of committed records at (partition number, offset), where a schedule tiers."""
     lookups: list[Lookup] = field(default_factory=list)
     delete_requests: dict[TopicPartition, int] = field(default_factory=lambda: defaultdict(int))
-    """Below which offset DeleteRecords was asked to delete."""
+    """The offset below which DeleteRecords has requested deletion."""
     deleted: dict[TopicPartition, int] = field(default_factory=lambda: defaultdict(int))
-    """The same, of requests that were answered without an error."""
+    """The same, but only for requests that succeeded."""
     log_starts: dict[TopicPartition, int] = field(default_factory=lambda: defaultdict(int))
-    """Where logs may begin by now, because records were deleted by right."""
+    """The highest log start offset that legitimate deletions allow so far."""
     deletable: set[str] = field(default_factory=set)
     """Names of the topics that the schedule may delete and recreate."""
     purged: set[str] = field(default_factory=set)

@@ -52,7 +52,7 @@ class Ledger:
         bucket.on_stored = self._stored
         bucket.on_deleted = self._deleted
         self.on_truth: Callable[[TopicPartition], None] = lambda partition: None
-        """Told of a partition that has a new highest manifest."""
+        """Called when a partition has a new highest manifest."""
         self._manifests: dict[TopicPartition, dict[ManifestName, Manifest]] = defaultdict(dict)
         self._released: dict[TopicPartition, dict[int, bytes]] = defaultdict(dict)
         # The objects that the highest manifest of each partition references, directly or through its pages.

@@ -190,7 +190,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._heap: list[tuple[float, float, int, Turn]] = []
         self.graveyard: list[object] = []
         self.failures: list[dict[str, Any]] = []
-        """What reached the loop's exception handler: errors that nobody caught."""
+        """The unhandled errors that reached the loop's exception handler."""
         self.steps = 0
         self._halted = False
         self._instant_ends = MAX_STEPS_PER_INSTANT

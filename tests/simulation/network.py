@@ -35,7 +35,7 @@ class Links:
         self._rng = rng
         self.latency_s = latency_s
         self.slow: dict[tuple[str, str], float] = {}
-        """Directions that take so many seconds more, at most (drawn per message)."""
+        """The maximum additional latency of each slow direction, in seconds. The latency is drawn per message."""
         self.cut: dict[tuple[str, str], int] = {}
         """How many faults cut a direction."""
         self.requests_cut: set[tuple[str, str]] = set()

@@ -43,7 +43,7 @@ class DiskSpeed:
         self._rng = rng
         self.usual_s = (0.0003, 0.003)
         self.stall_s = 0.0
-        """Up to so many seconds more."""
+        """The maximum additional duration of a job."""
 
     def draw(self) -> float:
         """Return the time of one job."""
@@ -71,9 +71,9 @@ class Node:
         self.in_use = True
         """Whether there should be a broker here."""
         self.stopping = False
-        """Whether a clean stop is under way."""
+        """Whether a clean stop is in progress."""
         self.clean_stop = False
-        """Whether the last life ended in a clean stop."""
+        """Whether the previous incarnation stopped cleanly."""
 
     @property
     def running(self) -> bool:

@@ -287,7 +287,7 @@ class CarelessProducer:
 
 
 class UncleanWriter:
-    """Writes to a partition that may lose what it acknowledges; nobody is told what was, or whether it was."""
+    """Writes to a partition that may lose acknowledged records, so it reports no acknowledgements to the checker."""
 
     def __init__(self, client: SimClient, partition: TopicPartition) -> None:
         self.client = client

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 DURATION_S = 60.0
-"""For so long clients work; faults come between FIRST_FAULT_S and LAST_FAULT_S and are over by DURATION_S."""
+"""How long clients work. Faults start between FIRST_FAULT_S and LAST_FAULT_S, and end by DURATION_S."""
 FIRST_FAULT_S = 4.0
 LAST_FAULT_S = 48.0
 FAULTS_LEAST = 5
 OPERATIONS_LEAST = 1_000
-"""Client operations (`journal.OPERATIONS`) of a drawn schedule: who did fewer by DURATION_S works on."""
+"""The minimum of client operations (`journal.OPERATIONS`) in a drawn schedule. Clients continue until they reach it."""
 INTERVAL_S = 1.3
-"""Between two batches of a producer for one partition: not much more work than OPERATIONS_LEAST, for seeds to be cheap."""
+"""The interval between a producer's batches for one partition. It gives just over OPERATIONS_LEAST, so seeds are cheap."""
 BROKERS = 3
 
 
@@ -82,11 +82,11 @@ class Schedule:
     settings: dict[str, str] = field(default_factory=dict)
     duration_s: float = DURATION_S
     operations: int = 0
-    """So many client operations at least; see OPERATIONS_LEAST."""
+    """The minimum number of client operations; see OPERATIONS_LEAST."""
     tiering: bool = False
     """Whether there is a bucket (`tiering_schedule.py`)."""
     machines: int = BROKERS
-    """Room for brokers; the first BROKERS have one at the start (`scaling_schedule.py`)."""
+    """The number of machines. The first BROKERS of them start with a broker (see `scaling_schedule.py`)."""
     transactions: TransactionPlan | None = None
     combined: bool = False
     """Whether the features of `combined/mode.py` supply the clients and the checks."""

@@ -40,7 +40,7 @@ class Seat:
     producer: TransactionalProducer | None = None
     task: asyncio.Task[None] | None = None
     again_at: float = 0.0
-    """Nobody takes the seat before that time."""
+    """The earliest time at which a new client takes the seat."""
 
     @property
     def free(self) -> bool:

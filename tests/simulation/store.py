@@ -65,7 +65,7 @@ class StorePath:
         self.rng = rng
         self.faults = faults
         self.lag_s = 0.0
-        """By how much the watches of this host are behind."""
+        """The lag of this host's watches."""
         self.neutral = contextvars.Context()
 
     @property

@@ -38,7 +38,7 @@ MAY_LOSE = TopicPlan(
         "local.retention.bytes": "400",
     },
 )
-"""Of this topic only what is in the bucket survives unclean elections, and that does."""
+"""A topic of which only the uploaded records must survive unclean elections."""
 _MAX_UNUPLOADED_AGE_MS = (2_000, 4_000, 8_000)
 
 

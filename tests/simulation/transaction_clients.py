@@ -45,7 +45,7 @@ class Diary:
     commits: list[tuple[float, float]] = field(default_factory=list)
     fenced_at: float = math.inf
     open_s: float = math.inf
-    """How long the transaction was open in which it was fenced."""
+    """The age of the client's transaction when it was fenced."""
 
     async def begin(self, producer: TransactionalProducer) -> None:
         """Start the producer."""
@@ -188,7 +188,7 @@ class Copier(GroupMember):
         self._follower: TransactionFollower = follower
         self._target = target
         self._taken: dict[int, int] = {}
-        """How many records of each partition's present run are copied, or left to somebody else."""
+        """The number of records in each partition's current run that are copied or left to another member."""
 
     async def run(self) -> None:
         """Copy until the client's process ends or the producer is fenced."""

@@ -79,7 +79,7 @@ class StableOffsets:
             self._highest[partition] = told
 
     def check(self, partition: TopicPartition, transactions: list[tuple[int, int]]) -> None:
-        """Check that transactions, as (first offset, marker's offset), were settled when readers were let past them."""
+        """Check that each transaction (first offset, marker offset) had ended before consumers could read past it."""
         for told in self._told[partition]:
             for first, marker in transactions:
                 if first < told.offset and marker >= told.high_watermark:
@@ -96,7 +96,7 @@ class TransactionFollower(Follower):
         super().__init__(client)
         self.committed = committed
         self.runs: dict[TopicPartition, Run] = {}
-        """The present one of each partition; all of them go to `runs`."""
+        """The current run of each partition. Every run is also added to `runs`."""
         self._all_runs = runs
         self._stable = stable
         self._known: dict[TopicPartition, Told] = {}

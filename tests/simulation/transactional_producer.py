@@ -34,7 +34,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 
 DELIVERY_S = 8.0
-"""After so long a batch that nobody takes ends its transaction."""
+"""The time after which an unacknowledged batch fails its transaction."""
 _BACKOFF_S = (0.02, 0.15)
 _ELSEWHERE = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
 _AGAIN = RETRIABLE | {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.CONCURRENT_TRANSACTIONS}
@@ -82,7 +82,7 @@ class TransactionalProducer:
         self._coordinators: dict[tuple[bool, str], int] = {}
         self._added: set[TopicPartition | str] = set()
         self.written: set[TopicPartition] = set()
-        """Where this transaction has an acknowledged batch."""
+        """The partitions in which this transaction has an acknowledged batch."""
         self._answer_lost = False
 
     @property

@@ -147,7 +147,7 @@ class Bench:
     def __init__(
         self, directory: Path, *, disk: LocalDisk | None = None, lacking: Lacking | None = None
     ) -> None:
-        """`lacking` is the shard's data in the bucket, if there is a bucket."""
+        """`lacking` supplies the records that only the bucket has for the shard, if there is a bucket."""
         self.disk = disk if disk is not None else LocalDisk(directory)
         self.clock = ManualClock(wall_ms=NOW_MS)
         self.log = Log.open(self.disk, f"{TOPIC}-0", LogConfig(), now_ms=NOW_MS, clean=False)
@@ -199,7 +199,7 @@ class Bench:
         self.runtime.reconcile()
 
     def lead_recovering(self, epoch: int, *, min_isr: int = 1) -> None:
-        """Become the leader of a recovering partition in `epoch`, or apply a changed minimum ISR size."""
+        """Become the leader of a recovering partition in `epoch`, or change its `min_isr`."""
         state = state_of((0, 1), epoch=epoch, recovering=True)
         self.partition.lead(ReplicaRef(0, 1), state, min_isr, 0.0, recovery=Recovery.OFFSETS)
         self.runtime.reconcile()

@@ -217,7 +217,7 @@ class FaultyStore:
             await asyncio.sleep(delay_s)
             try:
                 await work()
-            except Exception:  # noqa: BLE001 - its sender is gone: nobody hears of it (a lost race of conditional puts)
+            except Exception:  # noqa: BLE001 - a late conditional put may lose a race, and its sender is gone
                 return
 
         work_of_the_bucket: Coroutine[Any, Any, None] = land()

@@ -12,7 +12,7 @@ from strandline_tiered.segment_object import Companions, SegmentInfo, SegmentObj
 
 TOPIC_ID = UUID("6ba7b810-9dad-11d1-80b4-00c04fd430c8")
 RECORD_BYTES = 1000
-"""Every record of these logs: record i of a segment lies at i * RECORD_BYTES and has the timestamp 1000 + 10 * i."""
+"""The size of every record. Record i of a segment is at i * RECORD_BYTES and has the timestamp 1000 + 10 * i."""
 
 
 def info_of(base_offset: int, records: int) -> SegmentInfo:

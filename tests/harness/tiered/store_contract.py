@@ -54,9 +54,9 @@ class StoreContract:
 
     conditional_writes = True
     atomic_conditions = True
-    """Whether only one of several conditional puts at once succeeds; else it takes one that was there before."""
+    """Whether only one of several concurrent conditional puts succeeds. Otherwise only an existing object fails a put."""
     many = 1003
-    """Objects that fill more than one page of a list."""
+    """Enough objects to fill more than one page of a listing."""
 
     def open_store(self, directory: Path) -> ObjectStore:
         raise AssertionError("a subclass says which store")
