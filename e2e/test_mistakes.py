@@ -143,7 +143,7 @@ def test_resources_that_no_node_has(shop: Shop) -> None:
     assert len(before & shop.pods()) == 2
 
 
-def test_a_quota_is_named_and_holds_up_nothing_else(shop: Shop) -> None:
+def test_an_exceeded_resource_quota_is_reported_and_blocks_nothing_else(shop: Shop) -> None:
     before = shop.pods()
     services = shop.kube.kubectl("get", "services", "--namespace", NAMESPACE, "--output", "name").split()
     quota = f"--hard=services={len(services)}"

@@ -801,7 +801,7 @@ def test_git_stays_the_owner_of_rules(tmp_path: Path, policy: str) -> None:
     run(scenario())
 
 
-def test_without_an_authorizer_there_are_no_rules_to_speak_of(tmp_path: Path) -> None:
+def test_acl_requests_without_an_authorizer_return_security_disabled(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             client = await made.connect(broker)

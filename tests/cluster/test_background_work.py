@@ -71,7 +71,7 @@ def test_all_background_tasks_restart_after_a_failure(
     run(scenario())
 
 
-def test_nothing_runs_beside_what_begins_again(tmp_path: Path) -> None:
+def test_a_restarted_background_task_does_not_run_twice(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
             made.bucket = MemoryStore()

@@ -103,7 +103,7 @@ def offset_in(snapshot: OffsetsSnapshot | None, group: str) -> int | None:
     return found.offset if found is not None else None
 
 
-def test_topics_and_offsets_are_in_the_bucket_and_follow_what_happens(tmp_path: Path) -> None:
+def test_topic_manifests_and_offsets_in_the_bucket_follow_changes(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = Bucket(tmp_path / "bucket")
         async with bucket.trio() as three:

@@ -63,9 +63,7 @@ class Scene:
 
 
 @pytest.mark.parametrize("length", [6, 249])
-def test_a_topic_lives_dies_and_comes_back_whatever_the_length_of_its_name(
-    tmp_path: Path, length: int
-) -> None:
+def test_delete_and_undelete_work_for_any_name_length(tmp_path: Path, length: int) -> None:
     name = "orders" + "s" * (length - 6)
 
     def left(made: Cluster) -> list[str]:

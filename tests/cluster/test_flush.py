@@ -116,7 +116,7 @@ async def flushing(directory, *, partitions=1, replicas=3):
         yield Flushing(three, memory, faulty)
 
 
-def test_a_flush_uploads_the_tail_and_the_record_tells_what_came_later(tmp_path):
+def test_a_flush_uploads_the_tail_and_its_digest_reveals_later_writes(tmp_path):
     async def test():
         async with flushing(tmp_path, partitions=2) as cluster:
             await cluster.three.made.create_topic("scratch", config={"remote.storage.enable": "false"})

@@ -224,7 +224,7 @@ def test_a_failed_sync_acknowledges_nothing_and_the_partition_comes_back(tmp_pat
     run(scenario())
 
 
-def test_a_log_that_is_cut_back_takes_nothing_meanwhile(tmp_path: Path) -> None:
+def test_a_log_rejects_appends_while_it_is_truncated(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")

@@ -123,7 +123,7 @@ def test_a_store_that_was_put_back_learns_from_the_bucket_which_epochs_were_used
     run(scenario())
 
 
-def test_a_log_that_failed_and_is_led_on_goes_to_the_bucket_again(tmp_path: Path) -> None:
+def test_uploads_resume_after_a_failed_log_is_reopened(tmp_path: Path) -> None:
     async def scenario() -> None:
         bucket = MemoryStore()
         async with trio(tmp_path, bucket=bucket, **FAST) as three:

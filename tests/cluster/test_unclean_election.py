@@ -38,7 +38,7 @@ async def allow(three: Trio) -> None:
     assert [row.error_code for row in answer.responses] == [ErrorCode.NONE]
 
 
-def test_a_replica_that_was_not_in_sync_leads_only_where_the_topic_says_so(tmp_path: Path) -> None:
+def test_an_out_of_sync_replica_leads_only_if_unclean_elections_are_enabled(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, replicas=2)

@@ -86,7 +86,7 @@ def test_leases_of_others_are_neither_listed_nor_watched(kubeconfig: str, namesp
     run(body())
 
 
-def test_a_list_of_many_pages_is_one_state(kubeconfig: str, namespace: str) -> None:
+def test_a_paginated_list_is_a_consistent_snapshot(kubeconfig: str, namespace: str) -> None:
     async def body() -> None:
         store = KubernetesStore(cluster.open_api(kubeconfig), namespace)
         expected = sorted(f"t{index}" for index in range(120))

@@ -47,7 +47,7 @@ async def rejection_of(api: KubernetesApi, namespace: str, case: Case) -> str | 
     return None
 
 
-def test_the_rules_of_an_api_server_are_ours(kubeconfig: str) -> None:
+def test_the_api_server_evaluates_the_rules_as_dev_does(kubeconfig: str) -> None:
     async def scenario() -> list[str]:
         api = open_api(kubeconfig)
         wrong = []

@@ -18,7 +18,7 @@ from strandline_broker.security.oauth import TokenRejected
 pytestmark = pytest.mark.kubernetes
 
 
-def test_a_broker_knows_pods_by_their_tokens(
+def test_a_broker_authenticates_pods_by_their_tokens(
     kubeconfig: str, namespace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A broker has no other right than every ServiceAccount: that is enough to learn the keys."""

@@ -166,7 +166,7 @@ def test_the_operator_makes_passwords_and_reads_no_other_secret(kubeconfig: str,
     asyncio.run(scenario())
 
 
-def test_a_user_lives_beside_its_application(kubeconfig: str, namespace: str) -> None:
+def test_a_user_can_be_in_the_namespace_of_its_application(kubeconfig: str, namespace: str) -> None:
     async def scenario() -> None:
         admin = open_api(kubeconfig)
         apps = await create_namespace(admin)

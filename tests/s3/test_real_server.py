@@ -119,7 +119,7 @@ def test_a_body_that_does_not_fit_its_checksum_is_not_stored(bucket: str, prefix
 
 @pytest.mark.parametrize("size", [MIB, 12 * MIB], ids=["one-request", "parts"])
 @pytest.mark.parametrize("harm", [Harm.SLOW_DOWN, Harm.RESET_BEFORE, Harm.LOST_ANSWER, Harm.TWICE, Harm.LATE])
-def test_an_upload_survives(bucket: str, prefix: str, harm: Harm, size: int) -> None:
+def test_an_upload_survives_network_faults(bucket: str, prefix: str, harm: Harm, size: int) -> None:
     def uploads(request: Request) -> bool:
         return request.method == "PUT"
 
@@ -143,7 +143,7 @@ def test_an_upload_survives(bucket: str, prefix: str, harm: Harm, size: int) -> 
 
 
 @pytest.mark.parametrize("harm", [Harm.SHORT_BODY, Harm.RESET_IN_BODY, Harm.CLOSED_IN_BODY])
-def test_a_read_survives(bucket: str, prefix: str, harm: Harm) -> None:
+def test_a_read_survives_network_faults(bucket: str, prefix: str, harm: Harm) -> None:
     async def scenario() -> None:
         data = pattern(3 * MIB)
         proxy = S3FaultProxy(

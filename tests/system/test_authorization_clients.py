@@ -116,7 +116,7 @@ def use(open_to_all: str, with_login: str) -> None:
     assert read(alice, "orders", "readers") == KafkaError.GROUP_AUTHORIZATION_FAILED
 
 
-def test_alice_does_what_she_may_and_no_more(tmp_path: Path) -> None:
+def test_a_user_has_exactly_the_granted_permissions(tmp_path: Path) -> None:
     users = tmp_path / "users.json"
     users.write_text(json.dumps({"users": {"alice": entry(PASSWORD)}}))
     settings = {

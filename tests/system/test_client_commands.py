@@ -189,7 +189,7 @@ def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
         )
 
 
-def test_the_status_of_a_cluster_elsewhere_is_what_clients_see(shell: Shell) -> None:
+def test_the_status_of_a_remote_cluster_uses_the_kafka_protocol(shell: Shell) -> None:
     assert shell.out("status").startswith(f"{shell.server}: 1 broker, ")
     assert json.loads(shell.out("cluster", "health", "-o", "json"))["offline"] == 0
     assert shell.out("status", "--data-dir", str(shell.folder / ".strandline")).startswith(

@@ -73,7 +73,7 @@ def new_password(name: str, password: str) -> UserScramCredentialUpsertion:
     return UserScramCredentialUpsertion(name, info, password.encode())
 
 
-def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) -> None:
+def test_user_changes_reach_all_brokers_and_close_old_sessions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with two_brokers(tmp_path) as (made, brokers):
             assert await login(made, brokers[1], "alice", "one") is None

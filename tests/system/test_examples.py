@@ -110,7 +110,7 @@ def words(text: str) -> list[float]:
     return vector
 
 
-def test_documents_go_through_all_steps_again_and_again(
+def test_the_document_pipeline_can_run_repeatedly(
     server: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     example = load("documents/documents.py")

@@ -65,7 +65,7 @@ def lower_retention(cluster: DevCluster, scratch: Path) -> None:
 
 
 @pytest.mark.parametrize("relieve", [delete, lower_retention])
-def test_a_full_disk_has_room_again_soon_after(
+def test_a_full_disk_recovers_soon_after_space_is_freed(
     volume: volumes.Volume, tmp_path: Path, relieve: Callable[[DevCluster, Path], None]
 ) -> None:
     data = volume.path / "cluster"

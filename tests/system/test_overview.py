@@ -50,7 +50,7 @@ async def commit(three: Trio, offset: int) -> None:
         assert rows(answer) == [(0, ErrorCode.NONE)]
 
 
-def test_any_broker_tells_of_the_whole_cluster(tmp_path: Path) -> None:
+def test_any_broker_reports_the_whole_cluster(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, 3)

@@ -254,7 +254,7 @@ def test_librdkafka_authenticates_again_on_the_same_connection(
 
 
 @pytest.mark.parametrize("client", ["confluent-kafka", "kcat"])
-def test_clients_say_what_is_wrong(tmp_path: Path, client: str) -> None:
+def test_clients_report_why_authentication_failed(tmp_path: Path, client: str) -> None:
     async def test() -> None:
         async with site(tmp_path, sasl_enabled_mechanisms="SCRAM-SHA-512") as here:
             complaint = await login(client, here, "SASL_PLAINTEXT", "SCRAM-SHA-256", PASSWORD)

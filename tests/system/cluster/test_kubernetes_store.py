@@ -202,7 +202,7 @@ def test_a_name_that_no_object_can_have_is_never_sent() -> None:
 # -- lists --
 
 
-def test_a_list_of_many_pages_is_one_state() -> None:
+def test_a_paginated_list_is_a_consistent_snapshot() -> None:
     async def body() -> None:
         async with fake() as (server, store):
             expected = sorted(f"t{index}" for index in range(250))
@@ -496,7 +496,7 @@ def test_a_token_that_was_replaced_is_read_again_once(tmp_path: Path) -> None:
     run(body())
 
 
-def test_no_error_says_the_token() -> None:
+def test_no_error_contains_the_token() -> None:
     secret = "not-for-logs-0123456789"
 
     async def reset(request: web.Request) -> web.StreamResponse:

@@ -370,7 +370,7 @@ def test_rates_survive_a_partition_that_was_opened_again() -> None:
     assert sampler.rates(again, 10.0) == (10.0, 0.0, 0.0, 0.0)
 
 
-def test_a_failed_log_says_why() -> None:
+def test_a_failed_log_reports_its_cause() -> None:
     partition = fake_partition("a", 0)
     partition.log.failed = "disk gone"
     (row,) = report([partition], RateSampler(), 0.0)

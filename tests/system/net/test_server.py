@@ -66,7 +66,7 @@ def test_brokers_may_share_an_address() -> None:
     run(scenario)
 
 
-def test_a_taken_port_says_so() -> None:
+def test_a_port_in_use_is_reported() -> None:
     async def scenario() -> None:
         async with serving() as here:
             server = here.server

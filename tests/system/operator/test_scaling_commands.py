@@ -90,7 +90,7 @@ def test_cordon_drain_and_uncordon_update_the_spec(data: Path) -> None:
 @pytest.mark.parametrize(
     "words", ["5", "five", "--replicas=5", "cluster demo --replicas 5", "cluster/demo Five"]
 )
-def test_the_number_of_brokers_is_read_as_people_say_it(data: Path, words: str) -> None:
+def test_scale_accepts_several_spellings_of_the_broker_count(data: Path, words: str) -> None:
     assert "demo: 3 -> 5 brokers" in call(data, "scale", *words.split()).stdout
     assert call(data, "scale", *words.split(), "-o", "name").stdout == "cluster/demo\n"
 

@@ -247,7 +247,7 @@ def test_a_closed_port_and_a_silent_server_raise_peer_error() -> None:
     run(scenario())
 
 
-def test_a_connect_that_is_given_up_leaves_nothing_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cancelled_connect_leaks_no_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     streams: list[LocalStream] = []
 
     class Watched(LocalNetwork):

@@ -200,7 +200,7 @@ def test_rejected_credentials_leak_no_client(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario())
 
 
-def test_a_request_under_way_keeps_its_client(tmp_path: Path) -> None:
+def test_an_in_flight_request_keeps_its_client(tmp_path: Path) -> None:
     directory = tmp_path / "keys"
     write_keys(directory, "first")
 

@@ -151,7 +151,7 @@ def test_a_cancelled_upload_is_aborted(endpoint: str, bucket: str) -> None:
         Harm.TWICE,
     ],
 )
-def test_a_read_survives(endpoint: str, bucket: str, harm: Harm) -> None:
+def test_a_read_survives_network_faults(endpoint: str, bucket: str, harm: Harm) -> None:
     async def scenario() -> None:
         data = pattern(3 * MIB)
         direct = store_of(endpoint, bucket)
@@ -189,7 +189,7 @@ def test_a_flipped_bit_in_a_whole_object_is_noticed(endpoint: str, bucket: str) 
     "harm",
     [Harm.SLOW_DOWN, Harm.RESET_BEFORE, Harm.LOST_ANSWER, Harm.TWICE, Harm.STALL, Harm.LATE],
 )
-def test_an_upload_survives(endpoint: str, bucket: str, harm: Harm, size: int) -> None:
+def test_an_upload_survives_network_faults(endpoint: str, bucket: str, harm: Harm, size: int) -> None:
     async def scenario() -> None:
         data = pattern(size)
         # Each stall costs one attempt timeout of real time.

@@ -87,7 +87,7 @@ async def state_of(fake: FakeBroker) -> ClusterState:
 
 
 @pytest.mark.parametrize("version", range(2))
-def test_steps_change_what_they_name_and_nothing_else(version: int) -> None:
+def test_incremental_operations_change_only_their_own_keys(version: int) -> None:
     async def main() -> None:
         async with broker() as fake:
             await make(fake, "t", retention_ms="5", segment_ms="6")

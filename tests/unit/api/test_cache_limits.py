@@ -44,7 +44,7 @@ def retained_bytes(use, length, count):
 
 @pytest.mark.parametrize(("length", "count"), [(32_000, 50), (240, 1_000)])
 @pytest.mark.parametrize("allow_everyone", [False, True])
-def test_the_authorizer_keeps_no_made_up_names(allow_everyone, length, count):
+def test_the_authorizer_does_not_cache_invalid_names(allow_everyone, length, count):
     view = ClusterView(None, "demo")
     spec = {"authorization": {"type": "simple", "allowEveryoneIfNoAclFound": allow_everyone}}
     view.replace(CLUSTER, [new_object(CLUSTER, "demo", spec)])

@@ -103,7 +103,7 @@ def test_an_invalid_entity_does_not_affect_the_others(wrong: dict[str, Any], why
     run(scenario())
 
 
-def test_nothing_is_written_to_validate_nor_twice_nor_beyond_the_room(
+def test_validation_repetition_and_overflow_write_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(changes, "MAX_QUOTAS", 2)

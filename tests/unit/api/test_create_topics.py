@@ -69,7 +69,7 @@ def test_names_that_kubernetes_does_not_allow_get_an_object_name_of_their_own() 
     run(main())
 
 
-def test_an_object_name_that_another_topic_has_is_passed_over() -> None:
+def test_an_object_name_in_use_by_another_topic_is_skipped() -> None:
     async def main() -> None:
         async with broker(controller=False) as fake:
             taken = {"clusterRef": {"name": CLUSTER_NAME}, "topicName": "Other"}

@@ -50,7 +50,7 @@ def by_name(result: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", range(1, 5))
-def test_topic_configs_say_where_they_come_from(version: int) -> None:
+def test_topic_configs_report_their_source(version: int) -> None:
     async def main() -> None:
         async with broker(cluster={"config": {"retention.ms": "5", "segment.ms": "6"}}) as fake:
             own = {"retention.ms": "7", "segment.ms": "6", "cleanup.policy": "compact"}

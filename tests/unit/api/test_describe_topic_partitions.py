@@ -71,7 +71,7 @@ def test_everything_about_a_topic() -> None:
     run(main())
 
 
-def test_a_leader_that_the_listener_does_not_reach_is_none() -> None:
+def test_a_leader_without_this_listener_is_reported_as_offline() -> None:
     async def main() -> None:
         async with broker() as fake:
             await add_topic(fake, partition_set("t", [led(0)]))

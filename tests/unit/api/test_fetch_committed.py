@@ -108,7 +108,7 @@ def test_only_overlapping_aborted_transactions_are_listed() -> None:
     scenario(test)
 
 
-def test_a_session_tells_of_a_stable_offset_that_moved_without_records() -> None:
+def test_a_session_reports_a_stable_offset_that_moved_without_records() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         partition = broker.partitions[1]
         write(partition, 7)

@@ -309,7 +309,7 @@ def test_why_a_topic_cannot_be_auto_created() -> None:
     run(main())
 
 
-def test_a_rejected_topic_ends_the_attempt_until_it_is_in_order() -> None:
+def test_a_rejected_auto_creation_fails_until_the_topic_is_valid() -> None:
     async def main() -> None:
         async with broker() as fake:
             handler = MetadataHandler(fake)

@@ -35,7 +35,7 @@ def test_a_million_partitions_are_rejected_at_once() -> None:
     run(main())
 
 
-def test_topics_grow_only_as_far_as_there_is_room() -> None:
+def test_topics_grow_only_up_to_the_partition_limit() -> None:
     async def main() -> None:
         async with broker(cluster={"config": {"cluster.max.partitions": "5"}}) as fake:
             await add_topic(fake, partition_set("t", [led(0)] * 3))

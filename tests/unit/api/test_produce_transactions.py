@@ -219,7 +219,7 @@ def test_invalid_transactional_batches_are_rejected() -> None:
     virtual_run.run(scenario())
 
 
-def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
+def test_transactional_produce_needs_a_gate_and_the_permission() -> None:
     async def scenario() -> None:
         bench = Bench()
         refused = bench.send(batch(), transactional_id="app")

@@ -197,7 +197,7 @@ def test_records_over_the_size_limit_come_with_the_next_response() -> None:
     scenario(test)
 
 
-def test_reads_are_few_at_once_and_none_begins_for_a_client_that_is_gone() -> None:
+def test_remote_reads_are_limited_and_skip_disconnected_clients() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         broker.handler.remote_reads = remote_reads.RemoteReads(
             broker.clock, cast("Any", broker.loop), concurrency=1, max_waiting=1

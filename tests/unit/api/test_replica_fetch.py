@@ -105,7 +105,7 @@ def test_forgotten_partitions_are_not_sent() -> None:
         follower.fetch()
 
 
-def test_a_partition_that_was_opened_again_is_watched_when_the_follower_speaks_of_it() -> None:
+def test_a_reopened_partition_is_watched_once_the_follower_fetches_it() -> None:
     leader = Leader(2)
     follower = settled(leader)
     old = leader.replicas.partitions.pop(1)

@@ -53,7 +53,7 @@ async def describe(fake: FakeBroker, *names: str) -> dict[str, Any]:
     }
 
 
-def test_a_user_is_made_changed_and_removed() -> None:
+def test_a_user_is_created_changed_and_removed() -> None:
     async def scenario() -> None:
         async with broker() as fake:
             assert await describe(fake) == {}
@@ -135,7 +135,7 @@ def test_a_declared_user_is_changed_where_it_is_declared() -> None:
     run(scenario())
 
 
-def test_where_clients_administer_nothing_they_make_no_users() -> None:
+def test_kafka_admin_can_forbid_creating_users() -> None:
     async def scenario() -> None:
         async with broker(cluster={"kafkaAdmin": "None"}) as fake:
             assert (await alter(fake, upsertion("alice")))["alice"][0] == ErrorCode.POLICY_VIOLATION
@@ -143,7 +143,7 @@ def test_where_clients_administer_nothing_they_make_no_users() -> None:
     run(scenario())
 
 
-def test_there_is_room_for_many_users_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_users_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with broker() as fake:
             monkeypatch.setattr("strandline_broker.cluster.user_credentials.MAX_BYTES", 800)

@@ -80,7 +80,7 @@ async def add(fake: FakeBroker, version: int, producer: tuple[int, int], *topics
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_a_client_of_version_1_ends_what_it_began(version: int) -> None:
+def test_a_version_1_client_completes_a_transaction(version: int) -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.transactions, fake.groups = Coordinator(), Groups()
@@ -106,7 +106,7 @@ def test_a_client_of_version_1_ends_what_it_began(version: int) -> None:
 @pytest.mark.parametrize(
     ("version", "fenced"), [(1, ErrorCode.INVALID_PRODUCER_EPOCH), (2, ErrorCode.PRODUCER_FENCED)]
 )
-def test_older_clients_are_fenced_in_their_own_words(version: int, fenced: ErrorCode) -> None:
+def test_older_clients_get_the_fencing_error_of_their_version(version: int, fenced: ErrorCode) -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.transactions = Coordinator()

@@ -88,7 +88,7 @@ def test_files_as_windows_saves_them(written: Written, encoding: str) -> None:
     assert opened(written).current.find("zoë", SHA_256).credential.verifies("2024-01-01")
 
 
-def test_made_up_salts_stay_when_the_file_changes(written: Written) -> None:
+def test_fake_salts_are_stable_when_the_file_changes(written: Written) -> None:
     written.users(alice="one")
     users = opened(written)
     salt = users.current.find("mallory", SHA_256).credential.salt

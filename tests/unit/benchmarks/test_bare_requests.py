@@ -27,7 +27,7 @@ def answer(*rows: tuple[int, int, bytes]) -> memoryview:
     return memoryview(b"".join(bytes(part) for part in parts if isinstance(part, bytes | memoryview)))[4:]
 
 
-def test_a_fetch_by_hand_is_what_was_meant() -> None:
+def test_the_hand_encoded_fetch_decodes_correctly() -> None:
     sent = requests.fetch(
         b"t", {0: 5, 3: 1 << 40}, 7, max_wait_ms=500, max_bytes=1000, partition_max_bytes=100
     )
@@ -90,7 +90,7 @@ def test_a_refused_reassignment_is_noticed(whole: int, row: int, expected: int) 
     assert requests.alter_reassignments_error(bytes(frame)[4:]) == expected
 
 
-def test_a_login_by_hand_is_what_was_meant() -> None:
+def test_the_hand_encoded_sasl_requests_match_the_codec() -> None:
     client = requests.CLIENT_ID.decode()
     assert requests.sasl_handshake(b"SCRAM-SHA-512") == cold.encode_request(
         ApiKey.SASL_HANDSHAKE, 1, 0, client, {"mechanism": "SCRAM-SHA-512"}

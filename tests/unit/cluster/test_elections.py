@@ -204,7 +204,7 @@ def test_preferred_election_moves_to_the_first_replica_only_if_it_is_in_sync() -
     assert elect(first, live=live(1, 2), min_isr=1, prefer_first=True).state is first
 
 
-def test_react_is_one_change() -> None:
+def test_react_makes_a_single_state_change() -> None:
     election = react(partition(1, 2, 3), live=live(2, 3), min_isr=3)
     assert election.state == partition(
         1,
@@ -257,7 +257,7 @@ def test_later_elections_leave_it_recovering_until_a_leader_has_recovered() -> N
     assert settled == replace(again, recovering=False, partition_epoch=again.partition_epoch + 1)
 
 
-def test_only_the_leader_of_the_epoch_says_that_a_partition_has_recovered() -> None:
+def test_only_the_current_leader_can_mark_a_partition_recovered() -> None:
     state = partition(1, 2, recovering=True)
     assert recovered(state, broker_id=2, leader_epoch=3) is state
     assert recovered(state, broker_id=1, leader_epoch=2) is state

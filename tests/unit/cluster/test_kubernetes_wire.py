@@ -66,7 +66,7 @@ def test_a_patch_tests_the_uid_first() -> None:
         patch_body("u", [("/a", object())], [])
 
 
-def test_a_delete_names_what_it_was_decided_about() -> None:
+def test_a_delete_has_preconditions() -> None:
     assert json.loads(delete_body("u", None))["preconditions"] == {"uid": "u"}
     assert json.loads(delete_body("u", "7"))["preconditions"] == {"uid": "u", "resourceVersion": "7"}
 

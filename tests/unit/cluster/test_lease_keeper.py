@@ -163,7 +163,7 @@ def test_a_released_lease_is_free_to_take() -> None:
     run(body())
 
 
-def test_a_lease_that_was_deleted_or_emptied_is_made_again() -> None:
+def test_a_deleted_or_emptied_lease_is_recreated() -> None:
     async def body() -> None:
         store = SqliteStore(":memory:")
         broker = Broker(store, "one")
@@ -185,7 +185,7 @@ def test_a_lease_that_was_deleted_or_emptied_is_made_again() -> None:
     run(body())
 
 
-def test_a_lease_that_names_nothing_of_ours_is_reported_too(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lease_with_a_foreign_holder_is_reported_as_lost(caplog: pytest.LogCaptureFixture) -> None:
     async def body() -> None:
         store = SqliteStore(":memory:")
         broker = Broker(store, "one")
@@ -372,7 +372,7 @@ def test_a_busy_loop_counts_as_healthy_for_a_limited_time() -> None:
     assert loop.probe(range(300, 310), works=True, answers=True) == {True}, "it has come back"
 
 
-def test_a_loop_that_waits_for_something_is_given_up_soon() -> None:
+def test_a_blocked_loop_is_soon_reported_as_unhealthy() -> None:
     loop = Loop()
     assert loop.probe(range(5), works=True, answers=True) == {True}
     assert loop.probe(range(5, 8), works=False, answers=False) == {True}

@@ -193,7 +193,7 @@ def test_leases_survive_json(lease: BrokerLease) -> None:
     assert lease.identity.draining == (lease.state is BrokerPhase.DRAINING or not lease.writable)
 
 
-def test_a_lease_is_one_that_kubernetes_knows() -> None:
+def test_a_lease_is_a_valid_kubernetes_object() -> None:
     obj = BrokerLease(
         2, "start", 5, {"PLAIN": Endpoint("h", 9092)}, cluster="dev", lease_duration_ms=1500
     ).to_object()
@@ -213,7 +213,7 @@ def test_a_lease_is_one_that_kubernetes_knows() -> None:
 @pytest.mark.parametrize(
     "text", ["", "{", "[]", "7", '{"bucket": 3, "stuck": "x", "producers": null}', '{"stuck": -1}']
 )
-def test_a_report_that_cannot_be_read_says_nothing(text: str) -> None:
+def test_an_unreadable_report_is_treated_as_empty(text: str) -> None:
     assert StorageReport.parse(text) == StorageReport()
 
 
@@ -268,7 +268,7 @@ def test_views_of_resources_read_the_same_before_and_after_defaulting() -> None:
         lambda obj: obj.update(metadata=None),
     ],
 )
-def test_objects_of_another_shape_raise_what_malformed_names(spoil: Any) -> None:
+def test_malformed_objects_raise_the_documented_exceptions(spoil: Any) -> None:
     obj = partition_set(partition(1)).to_object()
     spoil(obj)
     with pytest.raises(MALFORMED):

@@ -42,7 +42,7 @@ def test_concurrent_allocations_get_different_blocks(tmp_path: Path) -> None:
     run(body())
 
 
-def test_a_missing_cluster_state_is_not_made_up() -> None:
+def test_a_missing_cluster_state_raises_not_found() -> None:
     async def body() -> None:
         store = SqliteStore(":memory:")
         with pytest.raises(NotFound):

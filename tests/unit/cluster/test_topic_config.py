@@ -141,7 +141,7 @@ def test_defaults_are_valid() -> None:
     assert list(topic_config.TOPIC_CONFIGS) == sorted(topic_config.TOPIC_CONFIGS)
 
 
-def test_every_setting_is_obeyed_or_says_that_it_is_not() -> None:
+def test_every_setting_is_applied_or_marked_as_ignored() -> None:
     sources = {path: path.read_text(encoding="utf-8") for path in (ROOT / "broker").rglob("*.py")}
     table = Path(topic_config.__file__)
     obeyed = set()

@@ -125,7 +125,7 @@ def test_the_older_of_two_topics_with_one_name_is_visible() -> None:
         assert topic.topic_id == UUID(int=2)
 
 
-def test_only_what_matters_raises_the_version() -> None:
+def test_only_relevant_changes_raise_the_version() -> None:
     cache = ClusterCache("dev")
     cache.replace(LEASE, [stored(LEASE_1.to_object())])
     cache.replace(CLUSTER, [stored(cluster_object())])
@@ -167,7 +167,7 @@ def test_a_list_is_compared_with_what_was_known() -> None:
     assert cache.replace(PARTITION_SET, [objects[0], changed]) == []
 
 
-def test_an_object_that_cannot_be_read_leaves_what_was_known(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unreadable_object_keeps_its_last_known_state(caplog: pytest.LogCaptureFixture) -> None:
     cache = ClusterCache("dev")
     good = stored(partition_set(partition(1)).to_object())
     cache.replace(PARTITION_SET, [good])

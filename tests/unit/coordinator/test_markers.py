@@ -159,7 +159,7 @@ def test_each_leader_gets_its_markers_in_one_request() -> None:
     run(scenario())
 
 
-def test_nothing_is_given_up_while_leaders_fail_and_change() -> None:
+def test_markers_are_retried_while_leaders_fail_and_change() -> None:
     async def scenario() -> None:
         answers = iter([None, None, ErrorCode.NOT_LEADER_OR_FOLLOWER])
 

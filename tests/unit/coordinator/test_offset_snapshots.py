@@ -218,7 +218,7 @@ def test_the_first_of_an_epoch_is_written_although_nothing_changed_in_it(tmp_pat
     scenario(tmp_path, test)
 
 
-def test_a_partition_without_any_offset_left_is_not_passed_over(tmp_path: Path) -> None:
+def test_a_partition_without_offsets_still_gets_a_snapshot(tmp_path: Path) -> None:
     """The last leader may have written a snapshot before the last one was deleted."""
 
     async def main() -> None:
@@ -305,7 +305,7 @@ def test_older_ones_are_collected_now_and_then(tmp_path: Path) -> None:
     scenario(tmp_path, test)
 
 
-def test_a_collection_that_fails_costs_nothing_and_is_made_up_for(tmp_path: Path) -> None:
+def test_a_failed_collection_is_retried_later(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         world.bucket.objects = {KEYS.key(OffsetsName(epoch, 1)): b"" for epoch in range(4)}
         world.store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)], operations=("delete",))

@@ -316,7 +316,7 @@ def test_a_resignation_ends_the_loading(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_ends_of_transactions_are_replayed_and_other_markers_passed_over(tmp_path: Path) -> None:
+def test_transaction_markers_are_replayed_and_other_control_records_skipped(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.fill(1)
@@ -340,7 +340,7 @@ def test_ends_of_transactions_are_replayed_and_other_markers_passed_over(tmp_pat
     run(scenario())
 
 
-def test_gaps_that_compaction_left_are_passed_over(tmp_path: Path) -> None:
+def test_compaction_gaps_are_skipped(tmp_path: Path) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.append(build_batch(records(2), base_offset=0, last_offset=9, leader_epoch=0))

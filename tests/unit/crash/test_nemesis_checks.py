@@ -215,7 +215,7 @@ def _well() -> Snapshot:
     return Snapshot({PLACE: state}, frozenset(), leases)
 
 
-def test_a_whole_cluster_has_no_problems() -> None:
+def test_a_healthy_cluster_has_no_problems() -> None:
     assert _well().problems(3) == []
     assert _well().led_by(frozenset((1,)), "t") == {0}
     assert _well().led_by(frozenset((0, 2)), "t") == set()

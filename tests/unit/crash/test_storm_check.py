@@ -58,7 +58,7 @@ def test_a_commit_that_is_gone_is_found(history: StormHistory, offset: int) -> N
     assert judge(history).counts == {"committed offset lost": 1}
 
 
-def test_a_read_may_see_a_commit_under_way_but_not_one_that_is_over(history: StormHistory) -> None:
+def test_a_read_may_see_an_in_flight_commit_but_not_a_replaced_one(history: StormHistory) -> None:
     lost = Commit(8, 4.5, 4.5 + IN_FLIGHT_S, acked=False, consumer="g/1", assigned_at=3.5)
     history.commits[REGISTER].append(lost)
     history.probes[REGISTER].append(OffsetRead(8, 5.2, 5.3, "probe"))

@@ -128,7 +128,7 @@ def test_every_version(key: ApiKey, version: int) -> None:
     assert count
 
 
-def test_an_old_leave_tells_the_members_error() -> None:
+def test_an_old_leave_group_version_returns_the_member_error() -> None:
     client = Client(GroupConfig(initial_rebalance_delay_ms=0))
     client.join(3)
     body = client.do("leave_group", LeaveRequest("g", (LeavingMember("x"),), 2))

@@ -82,7 +82,7 @@ def test_a_commit_after_loading_is_later_than_anything_loaded() -> None:
     assert fetch(driver.shard) == 9
 
 
-def test_a_tombstone_ends_what_a_transaction_holds() -> None:
+def test_a_tombstone_removes_a_pending_transactional_offset() -> None:
     shard = replayed(("a", 2, 77), ("a", None, -1))
     assert fetch(shard, stable=True) == -1
     shard.replay_end_transaction(77, committed=True)
@@ -132,7 +132,7 @@ def big(groups: int, partitions: int) -> Driver:
 
 
 @pytest.mark.parametrize(("groups", "partitions"), [(1, 1_700), (1_000, 2)])
-def test_expiry_goes_in_slices(groups: int, partitions: int) -> None:
+def test_expiry_runs_in_slices(groups: int, partitions: int) -> None:
     driver = big(groups, partitions)
     driver.now_ms = 60_000
     driver.carry_out(driver.shard.expire_offsets(driver.now_ms))

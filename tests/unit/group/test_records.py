@@ -136,7 +136,7 @@ _INT64 = st.integers(-(2**63), 2**63 - 1)
 
 
 @given(st.builds(OffsetValue, _INT64, _INT32, _TEXT, _INT64, st.just(-1), st.uuids()))
-def test_offsets_survive(value: OffsetValue) -> None:
+def test_offset_values_round_trip(value: OffsetValue) -> None:
     assert decode_offset_value(encode_offset_value(value)) == value
 
 
@@ -164,5 +164,5 @@ _MEMBERS = st.builds(
         st.lists(_MEMBERS, max_size=3).map(tuple),
     )
 )
-def test_groups_survive(value: GroupValue) -> None:
+def test_group_values_round_trip(value: GroupValue) -> None:
     assert decode_group_value(encode_group_value(value)) == value

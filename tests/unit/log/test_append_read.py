@@ -221,7 +221,7 @@ def test_follower_appends_keep_offsets_and_epochs(open_log: OpenLog) -> None:
     assert log.append_follower(memoryview(torn)) == -1
 
 
-def test_follower_appends_reject_what_does_not_follow(open_log: OpenLog) -> None:
+def test_follower_appends_reject_out_of_order_batches(open_log: OpenLog) -> None:
     log = open_log()
     log.append_follower(memoryview(make_batch(2, base_offset=10, epoch=3)))
     with pytest.raises(KafkaError) as caught:

@@ -36,7 +36,7 @@ def test_a_deleted_key_does_not_come_back(open_log: OpenLog) -> None:
     assert {key for _, key, _ in visible(log)} == {b"other"}
 
 
-def test_an_aborted_value_replaces_nothing_and_goes(open_log: OpenLog) -> None:
+def test_an_aborted_value_is_removed_and_supersedes_nothing(open_log: OpenLog) -> None:
     log = open_log(ROOMY)
     append(log, keyed([(b"k", b"good")]))
     write(log, 7, 0, b"k", b"aborted")

@@ -82,9 +82,7 @@ def test_records_accepted_after_a_kill_and_a_failed_sync_survive_a_power_cut(
     assert not found.recovery.lost_synced
 
 
-def test_only_what_may_not_be_on_the_disk_is_written_again(
-    open_log: OpenLog, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_possibly_unsynced_data_is_rewritten(open_log: OpenLog, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(open_log, 5, config=LogConfig())
     written: list[tuple[int, int]] = []
     write = FailingFile.pwrite

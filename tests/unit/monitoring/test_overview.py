@@ -48,7 +48,7 @@ def test_a_problem_is_reported_once() -> None:
     assert not list(problems("Topic t", {}))
 
 
-def test_another_broker_may_say_more_than_this_version_knows() -> None:
+def test_unknown_fields_from_a_newer_broker_are_ignored() -> None:
     share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [GroupLag("g", "t", 7, "consumer")], 2)
     told = share.to_json()
     assert Share.from_json(told) == share

@@ -96,12 +96,12 @@ def test_a_json_value_that_is_no_text_is_sent_as_json() -> None:
         ("1970-01-01 01:00:07+01:00", Position(Kind.TIME, 7000)),
     ],
 )
-def test_places_are_read_as_people_write_them(text: str, position: Position) -> None:
+def test_positions_accept_human_friendly_syntax(text: str, position: Position) -> None:
     assert parse(text, 10_000_000) == position
 
 
 @pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm"])
-def test_a_place_that_could_be_another_is_rejected(text: str) -> None:
+def test_an_ambiguous_position_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="write beginning, end"):
         parse(text, 0)
 
@@ -199,7 +199,7 @@ def test_an_unknown_command_suggests_the_right_one(typed: str, answer: str) -> N
     assert answer in done.output
 
 
-def test_help_and_version_are_also_words() -> None:
+def test_help_and_version_also_work_as_commands() -> None:
     for words, options in (
         ("help topics list", "topics list --help"),
         ("version", "--version"),
@@ -209,7 +209,7 @@ def test_help_and_version_are_also_words() -> None:
         assert (first.exit_code, first.output) == (0, second.output)
 
 
-def test_a_broker_that_is_not_where_it_says_is_named() -> None:
+def test_an_unreachable_advertised_address_is_reported() -> None:
     """As on Kubernetes through `kubectl port-forward`: the first connection works, and those that follow do not."""
     target = Target("127.0.0.1:9", Path("none"), {})
     assert target.unreachable() == ""

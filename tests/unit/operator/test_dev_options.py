@@ -95,7 +95,7 @@ def test_every_broker_gets_each_further_listener_on_a_port_of_its_own() -> None:
     ]
 
 
-def test_the_token_between_brokers_is_made_once_and_for_this_user_only(tmp_path: Path) -> None:
+def test_the_inter_broker_token_is_created_once_and_is_private(tmp_path: Path) -> None:
     layout = DataDir(tmp_path)
     layout.ensure_token()
     token = layout.token_file.read_bytes()

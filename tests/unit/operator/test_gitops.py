@@ -61,7 +61,7 @@ def health(script: str, obj: dict[str, Any]) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize(("obj", "status", "message"), CASES)
-def test_argo_cd_sees_what_the_conditions_say(obj: dict[str, Any], status: str, message: str) -> None:
+def test_argo_cd_health_follows_the_conditions(obj: dict[str, Any], status: str, message: str) -> None:
     assert health(SCRIPT, obj) == (status, message)
 
 

@@ -127,7 +127,7 @@ def test_a_topic_is_served_as_soon_as_its_broker_runs() -> None:
     virtual_run.run(scenario())
 
 
-def test_the_internal_topic_is_made_once_all_else_is_quiet() -> None:
+def test_the_internal_topic_is_created_once_the_controller_is_idle() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")

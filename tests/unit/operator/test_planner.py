@@ -122,7 +122,7 @@ def test_a_factor_above_the_remaining_brokers_is_rejected_before_anything_moves(
     assert [(m.topic, m.after) for m in found.moves] == [("__consumer_offsets", (1, 0)), ("users", (0,))]
 
 
-def test_volumes_without_room_are_rejected_with_what_is_missing() -> None:
+def test_a_plan_that_overfills_a_volume_is_rejected_with_the_shortfall() -> None:
     sets = [topic("orders", (2,), (2,), (2,))]
     sizes = replace(stored(sets, 2 * GIB), free={0: 3 * GIB, 1: GIB})
     found = plan(sets, Objective(brokers(0, 1), frozenset({2}), spread=False), sizes)

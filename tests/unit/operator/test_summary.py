@@ -90,7 +90,7 @@ def test_the_state_of_a_broker(incarnation: str, *, supervised: bool, process: b
 @pytest.mark.parametrize(
     ("process", "state"), [(True, "running, cannot write"), (False, "down")], ids=["runs", "is down"]
 )
-def test_a_broker_whose_disk_takes_no_writes_says_so(process: bool, state: str) -> None:
+def test_a_broker_with_an_unwritable_disk_is_shown_as_such(process: bool, state: str) -> None:
     lease = replace(LEASE, state=BrokerPhase.RUNNING, writable=False)
     assert summary.broker_row(lease, 0, supervised=True, process=process)[1] == state
 

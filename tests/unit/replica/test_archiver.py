@@ -54,7 +54,7 @@ async def tiered(world: World) -> int:
     return tier.tiered_through
 
 
-def test_sealed_segments_go_to_the_bucket_and_may_go_here() -> None:
+def test_sealed_segments_are_uploaded_and_released() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, tier = world.archive(partition)
@@ -122,7 +122,7 @@ async def beginning(tier: PartitionTier) -> tuple[TierStart, float]:
 
 
 @pytest.mark.usefixtures("small_segments")
-def test_the_open_segment_goes_to_the_bucket_before_a_new_replica_begins() -> None:
+def test_the_active_segment_is_uploaded_before_a_new_replica_starts() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, tier = world.archive(partition)
@@ -274,7 +274,7 @@ def test_objects_that_a_successor_deleted_are_not_reported_as_lost() -> None:
     run(test)
 
 
-def test_a_bucket_that_lost_everything_is_given_up_by_deleting_records() -> None:
+def test_delete_records_recovers_from_a_bucket_that_lost_everything() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, tier = world.archive(partition)
@@ -400,7 +400,7 @@ def test_a_resumed_leader_requests_a_new_epoch_once_the_bucket_is_reachable() ->
     run(test)
 
 
-def test_nothing_is_copied_where_the_topic_says_so() -> None:
+def test_nothing_is_uploaded_if_the_topic_disables_copying() -> None:
     async def test(world: World) -> None:
         partition = led()
         partition.log.config = LogConfig(segment_bytes=1000, remote_log_copy_disable=True)
@@ -445,7 +445,7 @@ def test_another_epoch_of_the_partition_is_another_archivers() -> None:
     run(test)
 
 
-def test_a_scrub_takes_what_no_manifest_has() -> None:
+def test_a_scrub_deletes_unreferenced_objects() -> None:
     async def test(world: World) -> None:
         first, _ = world.archive(led())
         await settled(first)
@@ -469,7 +469,7 @@ def test_a_scrub_takes_what_no_manifest_has() -> None:
 # -- recovering --
 
 
-def test_a_log_that_lacks_what_is_in_the_bucket_begins_where_the_bucket_ends() -> None:
+def test_a_log_that_lacks_uploaded_records_restarts_at_the_bucket_end() -> None:
     async def test(world: World) -> None:
         end = await tiered(world)
         partition = recovering(led(10), 2)
@@ -492,7 +492,7 @@ def test_a_log_that_lacks_what_is_in_the_bucket_begins_where_the_bucket_ends() -
     run(test)
 
 
-def test_a_log_that_differs_from_what_is_in_the_bucket_goes_and_nothing_of_it_gets_there() -> None:
+def test_a_log_that_diverges_from_the_bucket_is_discarded_without_uploads() -> None:
     async def test(world: World) -> None:
         end = await tiered(world)
         partition = led(10)

@@ -86,7 +86,7 @@ def test_there_is_no_pressure_before_the_first_measurement() -> None:
     assert made.rate is None
 
 
-def test_room_ends_where_producers_are_slowed_down() -> None:
+def test_available_room_ends_at_the_throttling_mark() -> None:
     pressure = DiskPressure(85, 95)
     assert pressure.room_bytes is None
     for free, room in ((50, 35), (15, 0), (3, 0)):

@@ -169,7 +169,7 @@ def test_a_lost_session_restarts_on_the_same_connection(code: ErrorCode) -> None
     scenario(test)
 
 
-def test_a_broken_connection_is_made_again() -> None:
+def test_a_broken_connection_is_reopened() -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         await bench.leader.asked(1)

@@ -36,7 +36,7 @@ def test_a_lost_session_is_named_once_more_so_that_the_leader_can_drop_it() -> N
     assert session.request({}, []).session_id == 78
 
 
-def test_without_a_session_everything_goes_each_time() -> None:
+def test_without_a_session_every_request_is_full() -> None:
     session = FollowerSession()
     session.request({(A, 0): _entry(0, 5)}, [])
     session.advance(0)

@@ -133,7 +133,7 @@ def test_the_conditions_for_deleting_a_former_copy(state: PartitionState, *, may
     assert may_delete(state, 0, log_epoch=5) is may
 
 
-def test_a_copy_goes_when_others_hold_all_of_it() -> None:
+def test_a_copy_is_deleted_when_other_replicas_have_all_of_it() -> None:
     broker = Broker()
     broker.see(HERE)
     broker.write()
@@ -156,7 +156,7 @@ def test_copies_left_by_an_older_version_are_deleted_too() -> None:
     assert not broker.has_copy
 
 
-def test_a_full_disk_gets_room_by_a_state_that_it_cannot_keep() -> None:
+def test_a_full_disk_frees_copies_although_it_cannot_save_the_state() -> None:
     broker = Broker()
     broker.see(HERE)
     broker.write()
@@ -166,7 +166,7 @@ def test_a_full_disk_gets_room_by_a_state_that_it_cannot_keep() -> None:
     assert broker.replicas.find("t", 0) is None
 
 
-def test_nothing_goes_that_cannot_be_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_is_kept_if_its_deletion_cannot_be_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     broker = Broker()
     broker.see(HERE)
     broker.write()

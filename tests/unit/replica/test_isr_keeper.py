@@ -257,7 +257,7 @@ async def overtake_a_join(bench: Bench, epoch_path: str) -> None:
     )  # fmt: skip
 
 
-def test_a_rejected_change_is_given_up() -> None:
+def test_a_rejected_change_is_dropped() -> None:
     async def test(bench: Bench) -> None:
         await overtake_a_join(bench, "/spec/partitions/0/partitionEpoch")
         assert await bench.keeper._round()

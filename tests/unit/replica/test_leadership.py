@@ -18,7 +18,7 @@ def _leadership(state: PartitionState, min_isr: int = 2, epoch_start: int = 10) 
     return Leadership(OWN, state, min_isr, epoch_start, now=0.0)
 
 
-def test_committed_is_what_every_member_has() -> None:
+def test_the_committed_end_is_the_minimum_over_the_isr() -> None:
     leadership = _leadership(state_of((0, 1), (1, 1), (2, 1)))
     assert leadership.committed_end(20) == -1, "nobody has said anything in this epoch"
     leadership.fetched(1, 1, 15, 0, 20, now=1.0)
@@ -41,7 +41,7 @@ def test_a_follower_may_report_less_than_before() -> None:
     assert leadership.committed_end(20) == 13
 
 
-def test_an_attempted_member_counts_until_it_is_known_that_it_is_none() -> None:
+def test_an_attempted_member_counts_until_the_attempt_is_resolved() -> None:
     state = state_of((0, 1), (1, 1), replicas=ALL)
     leadership = _leadership(state)
     leadership.fetched(1, 1, 20, 0, 20, now=1.0)

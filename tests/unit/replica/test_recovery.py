@@ -147,7 +147,7 @@ def test_recovery_is_not_reported_while_the_elr_has_members() -> None:
     assert told == [40]
 
 
-def test_a_leader_starts_over_in_its_epoch_and_knows_what_came_before() -> None:
+def test_a_leader_resets_its_log_within_its_epoch_and_keeps_the_epoch_history() -> None:
     partition = led(5)
     lead(partition, Recovery.LOG)
     partition.start_over(40, TailState([(0, 0), (1, 30)], [ProducerEntry(9, 3, last_timestamp=NOW_MS)]))

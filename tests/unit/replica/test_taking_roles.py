@@ -138,7 +138,7 @@ def test_only_the_changed_partition_is_reexamined() -> None:
     assert [partition.is_leader for partition in broker.replicas] == [True, False, False]
 
 
-def test_a_state_that_comes_back_is_taken_although_it_was_passed_over() -> None:
+def test_a_skipped_state_is_applied_when_it_returns() -> None:
     broker = Broker()
     broker.set("t", FOLLOWED)
     asyncio.run(broker.replicas.reconcile())

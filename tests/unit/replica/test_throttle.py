@@ -65,7 +65,7 @@ def test_a_debt_is_paid_at_the_rate_of_the_moment() -> None:
     assert bucket.wait_s(1.0) == 0, "a throttle that is set anew owes nothing"
 
 
-def test_a_lower_rate_takes_what_was_saved() -> None:
+def test_a_lower_rate_reduces_the_saved_burst() -> None:
     bucket = _bucket(1000)
     bucket.set_rate(10, 0.0)
     bucket.spend(10, 0.0)

@@ -85,7 +85,7 @@ def test_offsets_of_both_tiers() -> None:
     assert partition.epoch_at(0) == 1
 
 
-def test_without_its_manifest_a_leader_says_try_again() -> None:
+def test_a_leader_without_its_manifest_returns_a_retriable_error() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         lead_alone(partition, 2)
         asks: tuple[Callable[[], object], ...] = (
@@ -163,7 +163,7 @@ def test_a_bucket_outage_returns_a_retriable_error() -> None:
     run(test)
 
 
-def test_deleted_records_are_gone_when_the_bucket_says_so() -> None:
+def test_delete_records_completes_when_the_bucket_confirms_it() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         tier = partition.tier
         assert tier is not None

@@ -162,7 +162,7 @@ def test_a_follower_knows_the_stable_offset() -> None:
     assert follower.log.aborted_transactions(0, 3) == leader.partition.log.aborted_transactions(0, 3)
 
 
-def test_a_failed_write_takes_back_what_was_noted() -> None:
+def test_a_failed_write_rolls_back_the_transaction_state() -> None:
     replica = Replica()
     replica.write()
     log = replica.partition.log
@@ -193,7 +193,7 @@ def test_many_transactions_in_any_order() -> None:
     assert replica.stable == 100
 
 
-def test_leading_alone_again_keeps_what_is_open() -> None:
+def test_leading_alone_again_keeps_open_transactions() -> None:
     disk = SimDisk()
     replica = Replica(disk)
     replica.write()

@@ -69,7 +69,7 @@ def test_producers_are_those_of_the_segments_end_with_and_without_a_snapshot() -
     assert producer.last_offset == end - 1
 
 
-def test_few_are_under_way_at_once() -> None:
+def test_concurrent_uploads_are_limited() -> None:
     class Slow(MemoryStore):
         under_way = most = 0
 

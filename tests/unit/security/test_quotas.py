@@ -88,7 +88,7 @@ def test_windows_forget_what_is_older() -> None:
         assert used.use(amount, now) == pytest.approx(expected, abs=1e-6)
 
 
-def test_invented_client_ids_take_no_more_than_their_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_meters_for_arbitrary_client_ids_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "MAX_METERS", 100)
     each = book((Entity(None, DEFAULT), 1.0))
     seen = [each.meter(Limit.PRODUCE, "u", f"{number}-{'x' * 10_000}") for number in range(300)]

@@ -142,7 +142,7 @@ def test_a_proof_before_the_question_is_rejected() -> None:
 
 
 @given(token=st.binary(max_size=60) | st.text(max_size=60).map(str.encode))
-def test_whatever_a_server_sends_is_rejected(token: bytes) -> None:
+def test_arbitrary_server_messages_are_rejected(token: bytes) -> None:
     client, keys = challenged()
     client.final(keys)
     with pytest.raises(ScramRejected):

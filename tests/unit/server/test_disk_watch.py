@@ -162,7 +162,7 @@ def test_room_is_made_before_producers_are_slowed_down() -> None:
     virtually(test)
 
 
-def test_without_marks_no_room_is_made() -> None:
+def test_no_segments_are_freed_when_the_marks_are_disabled() -> None:
     async def test() -> None:
         disk = Sized()
         disk.used = 999

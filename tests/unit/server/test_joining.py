@@ -54,7 +54,7 @@ def test_a_known_cluster_is_served_while_the_store_is_silent(caplog: pytest.LogC
     assert "serving from the last known cluster state" in caplog.text
 
 
-def test_a_store_that_rejects_again_and_again_is_not_waited_for() -> None:
+def test_startup_does_not_wait_for_a_repeatedly_failing_store() -> None:
     async def scenario() -> None:
         view: Any = View(fresh=False)
 

@@ -114,7 +114,7 @@ def test_a_released_segment_goes_when_it_is_old_enough() -> None:
     run(test)
 
 
-def test_a_disk_that_fills_gets_the_oldest_of_what_is_in_the_bucket() -> None:
+def test_a_filling_disk_frees_the_oldest_uploaded_segments() -> None:
     async def test() -> None:
         config = LogConfig(segment_bytes=1000, retention_ms=-1)
         broker = Broker(led(), led(), config=config)
@@ -140,7 +140,7 @@ def test_a_disk_that_fills_gets_the_oldest_of_what_is_in_the_bucket() -> None:
     run(test)
 
 
-def test_one_log_that_cannot_make_room_keeps_no_other_from_it() -> None:
+def test_a_log_that_cannot_free_space_does_not_block_the_others() -> None:
     async def test() -> None:
         broker = Broker(led(), led(), config=LogConfig(segment_bytes=1000, retention_ms=-1))
         disk = broker.log.disk

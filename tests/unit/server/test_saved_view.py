@@ -77,7 +77,7 @@ def test_a_deleted_topic_is_absent_at_the_next_start() -> None:
     assert "t0" not in bench.epochs()
 
 
-def test_a_change_that_was_being_written_at_the_end_is_none() -> None:
+def test_a_partially_written_change_is_ignored() -> None:
     bench = Bench()
     bench.change(7, 1)
     grown = bench.change(7, 2)

@@ -166,7 +166,7 @@ def test_a_store_outage_does_not_block_the_disk_probe() -> None:
     watched(test)
 
 
-def test_too_many_open_files_say_nothing_of_the_disk() -> None:
+def test_running_out_of_descriptors_does_not_mark_the_disk_unhealthy() -> None:
     async def scenario() -> None:
         watched = Watched(asyncio.get_running_loop())  # type: ignore[arg-type]  # the simulator's
         for code in (errno.EMFILE, errno.ENFILE):

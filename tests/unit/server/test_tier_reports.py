@@ -54,7 +54,7 @@ def metrics_of(tiering: Tiering) -> str:
     return MetricsRegistry().render(take_snapshot(broker)).decode()
 
 
-def test_reports_say_what_is_where() -> None:
+def test_reports_show_local_and_remote_sizes() -> None:
     async def test() -> None:
         partition = led()
         partition.start_tiering()

@@ -79,9 +79,7 @@ class _Client:
 
 
 @pytest.mark.parametrize(("offset", "right"), [(5, True), (-1, True), (6, False)])
-def test_a_coordinator_that_cannot_know_of_its_successor_may_tell_the_past_but_nothing_else(
-    offset: int, right: bool
-) -> None:
+def test_a_deposed_coordinator_may_return_stale_but_not_invented_offsets(offset: int, right: bool) -> None:
     found = journal()
     found.commits[PARTITION] = [Commit(5, 1.0, 2.0), Commit(9, 3.0, 4.0)]
     found.committed[PARTITION] = [Committed(offset, 5.0, 6.0, unaware=True)]

@@ -142,7 +142,7 @@ def test_a_paused_process_does_everything_later() -> None:
     assert seen == [1.0, 11.5, 12.5]
 
 
-def test_a_seed_orders_what_is_due_at_once() -> None:
+def test_a_seed_orders_timers_with_the_same_deadline() -> None:
     def order(seed: int) -> list[int]:
         seen: list[int] = []
 

@@ -108,7 +108,7 @@ def test_cuts_add_up() -> None:
     world(test)
 
 
-def test_a_reset_loses_what_was_under_way() -> None:
+def test_a_reset_drops_data_in_flight() -> None:
     async def test(loop: VirtualLoop, network: SimNetwork, echo: Echo) -> None:
         channel = await FrameChannel.connect(network.of("client"), "server", 1)
         answer = channel.send(frame("lost"))

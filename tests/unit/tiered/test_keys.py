@@ -111,7 +111,7 @@ def test_listing_after_an_epoch_returns_exactly_the_higher_epochs(
 
 @examples(60)
 @given(NAMES, st.data())
-def test_a_damaged_name_is_another_one_or_none(name: Name, data: st.DataObject) -> None:
+def test_a_corrupt_name_parses_to_itself_or_not_at_all(name: Name, data: st.DataObject) -> None:
     text = list(str(name))
     position = data.draw(st.integers(0, len(text) - 1))
     text[position] = data.draw(st.sampled_from("0123456789abcdefABCDEF-/.sx\n٣"))

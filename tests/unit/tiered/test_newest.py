@@ -51,7 +51,7 @@ def test_the_newest_and_the_one_before_it_are_kept() -> None:
 
 
 @given(st.sets(st.builds(OffsetsName, st.integers(0, 3), st.integers(0, 5))), st.data())
-def test_the_greatest_is_never_deleted_nor_what_is_above_ones_own(
+def test_collection_keeps_the_newest_object_and_all_later_ones(
     names: set[OffsetsName], data: st.DataObject
 ) -> None:
     stored = data.draw(st.builds(OffsetsName, st.integers(0, 3), st.integers(0, 5)))

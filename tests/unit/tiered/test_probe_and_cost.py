@@ -174,7 +174,7 @@ def test_sixteen_puts_per_gib_are_next_to_nothing() -> None:
     )
 
 
-def test_no_time_no_requests() -> None:
+def test_an_empty_interval_costs_only_storage() -> None:
     assert monthly_cost(GIB, RequestCounts(), 0, Prices()).total == pytest.approx(0.023)
 
 

@@ -79,7 +79,7 @@ def test_a_leader_loads_the_highest_manifest_below_its_epoch() -> None:
     assert leader.asked == [ReadManifest(ManifestName(4, 1))]
 
 
-def test_a_manifest_that_was_collected_meanwhile_means_a_higher_one() -> None:
+def test_a_manifest_deleted_after_the_listing_causes_a_new_listing() -> None:
     leader = Leader(local=log_of(30, epochs=((4, 0),)))
     leader.bucket[ManifestName(4, 1)] = manifest_of(entry(0, 10))
     leader.answer(PutClaim)
@@ -153,7 +153,7 @@ def test_a_bucket_that_lost_everything_is_reported() -> None:
 
 
 @pytest.mark.parametrize("left", ["nothing", "an old manifest", "a damaged one"])
-def test_a_person_may_give_up_what_the_bucket_lost(left: str) -> None:
+def test_delete_records_can_skip_records_that_the_bucket_lost(left: str) -> None:
     leader = Leader(local=log_of(40, start=20, epochs=((4, 0),)))
     if left != "nothing":
         leader.bucket[ManifestName(4, 1)] = (
@@ -195,7 +195,7 @@ def test_a_manifest_that_knows_more_than_a_cleanly_elected_leader_is_reported() 
     assert "the local log matches it only up to 15" in stuck_with(leader)
 
 
-def test_a_damaged_manifest_is_not_passed_over() -> None:
+def test_a_corrupt_manifest_is_not_skipped() -> None:
     leader = Leader()
     leader.bucket |= {ManifestName(4, 1): manifest_of(entry(0, 20)), ManifestName(4, 2): b"damaged"}
     leader.answer(PutClaim)
@@ -364,7 +364,7 @@ def test_a_log_start_is_not_above_the_high_watermark_and_does_not_fall() -> None
     assert leader.asked == []
 
 
-def test_a_log_start_beyond_what_is_tiered_moves_uploads_on() -> None:
+def test_a_log_start_beyond_the_uploaded_end_advances_uploads() -> None:
     leader = tiered(30)
     leader.grow(55)
     leader.hear(RaiseLogStart(45))
@@ -585,7 +585,7 @@ def test_an_unclean_leader_starts_again_where_records_were_deleted_beyond_the_ma
     assert stuck.state.phase is ArchiverPhase.STUCK
 
 
-def test_a_log_start_that_only_the_local_disk_knows_holds_when_it_starts_again() -> None:
+def test_a_local_log_start_survives_a_log_reset() -> None:
     leader = successor(
         tiered(30), local=log_of(60, start=20, log_start=50, epochs=((3, 20),)), recovering=True
     )

@@ -385,7 +385,7 @@ def test_fast_readers_do_not_write_to_the_disk_cache(tmp_path: Path, readers: in
     virtually(scenario)
 
 
-def test_closing_ends_what_is_under_way() -> None:
+def test_closing_cancels_reads_in_flight() -> None:
     async def scenario() -> None:
         bucket = Bucket(8 * MIB, delay_s=100)
         reader = bucket.reader()

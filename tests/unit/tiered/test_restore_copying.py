@@ -152,7 +152,7 @@ class CannotCopy(Watched):
         raise Rejected("NotImplemented", "copy: NotImplemented (HTTP 501)")
 
 
-def test_where_the_server_cannot_copy_objects_go_through_here() -> None:
+def test_objects_are_copied_through_the_client_without_server_side_copy() -> None:
     store = CannotCopy()
     store.objects = lost_cluster().objects
     progress = restore(store)

@@ -28,7 +28,7 @@ def three(*timestamps: int, size: int = 100) -> Manifest:
     )
 
 
-def test_without_limits_nothing_goes() -> None:
+def test_nothing_is_deleted_without_limits() -> None:
     assert remote_retention(three(1, 2, 3), 1 << 40, 1 << 40, Policy()) == RemotePlan(0)
 
 
@@ -45,7 +45,7 @@ def test_strange_timestamps_delay(timestamp: int) -> None:
     assert remote_retention(three(timestamp, 2, 3), 0, 99, Policy(retention_ms=10)).log_start == 0
 
 
-def test_entries_go_by_size_and_what_stays_is_at_least_the_limit() -> None:
+def test_size_retention_keeps_at_least_the_limit() -> None:
     for limit, log_start in ((300, 0), (299, 0), (201, 0), (200, 10), (100, 20), (0, 30)):
         assert remote_retention(three(1, 2, 3), 0, 0, Policy(retention_bytes=limit)).log_start == log_start
 
@@ -69,7 +69,7 @@ def spilled(manifest: Manifest, count: int) -> tuple[Manifest, PageRef]:
     return apply(manifest, Spilled(page)), page
 
 
-def test_a_page_goes_whole_or_is_needed() -> None:
+def test_a_page_is_deleted_whole_or_must_be_loaded() -> None:
     manifest, page = spilled(three(1, 5, 20), 2)
     assert remote_retention(manifest, 0, 99, Policy(retention_ms=10)) == RemotePlan(30)
     assert remote_retention(manifest, 0, 16, Policy(retention_ms=10)) == RemotePlan(20)

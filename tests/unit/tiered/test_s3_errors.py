@@ -74,7 +74,7 @@ def test_error_responses_map_to_store_errors(code: str, status: int, kind: type[
         assert "get a/b" in str(error)
 
 
-def test_a_store_says_how_long_it_wants_to_be_left_alone() -> None:
+def test_retry_after_is_parsed() -> None:
     for value, expected in (("7", 7.0), ("", None), ("Wed, 21 Oct 2026 07:28:00 GMT", None), ("-1", None)):
         error = mapped(client_error("SlowDown", 503, **{"retry-after": value}))
         assert isinstance(error, Unavailable)

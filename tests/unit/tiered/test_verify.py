@@ -85,7 +85,7 @@ def flipped(data: bytes, at: int) -> bytes:
         (lambda data: flipped(data, len(data) - 100), "the footer fails its checksum"),
     ],
 )
-def test_a_segment_that_is_not_as_its_entry_says_is_damage(
+def test_a_segment_that_contradicts_its_entry_is_reported(
     harm: Callable[[bytes], bytes | None], meaning: str
 ) -> None:
     store, _ = bucket()

@@ -22,7 +22,7 @@ def test_workers_share_the_work() -> None:
     assert sorted(done) == list(range(20))
 
 
-def test_the_first_failure_ends_the_others_and_is_what_a_timeout_around_lets_through() -> None:
+def test_the_first_failure_stops_the_others_and_passes_through_a_timeout() -> None:
     ended: list[str] = []
 
     async def test() -> None:

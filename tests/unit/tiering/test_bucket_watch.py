@@ -109,7 +109,7 @@ class Keeper:
 
 
 @pytest.mark.parametrize("idle", [True, False])
-def test_the_lease_changes_when_the_bucket_goes_and_when_it_comes_back(idle: bool) -> None:
+def test_the_lease_changes_when_a_bucket_outage_begins_and_ends(idle: bool) -> None:
     async def scenario() -> None:
         clock, bucket = LoopClock(), FaultyStore(MemoryStore())
         counting = CountingStore(bucket)

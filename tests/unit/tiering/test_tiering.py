@@ -99,7 +99,7 @@ def test_a_quiet_partition_is_uploaded_when_its_records_are_old_enough() -> None
     run(test)
 
 
-def test_tiering_that_failed_in_an_unexpected_way_begins_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tiering_restarts_after_an_unexpected_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         partition = led()
         world = World(partition, "tiering_max_unuploaded_age_ms=60000")
@@ -135,7 +135,7 @@ def test_a_topic_that_is_not_copied_is_not_sealed_for_it() -> None:
     run(test)
 
 
-def test_retention_takes_what_is_too_much_and_too_old() -> None:
+def test_retention_deletes_by_size_and_by_age() -> None:
     async def test() -> None:
         partition = led()
         config = LogConfig(segment_bytes=1000, retention_bytes=partition.log.size_bytes // 2, retention_ms=-1)

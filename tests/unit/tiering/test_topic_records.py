@@ -79,7 +79,7 @@ def test_the_leader_of_the_first_partition_records_the_topic() -> None:
     assert recorded(slice_of(OURS, elsewhere)).keys() == {TOPIC_ID}
 
 
-def test_all_slices_count_and_the_first_speaks() -> None:
+def test_all_slices_count_and_the_first_supplies_the_config() -> None:
     full = slice_of(*[OURS] * SLICE_SIZE)
     more = replace(slice_of(OURS, OURS, index=1), config={"retention.ms": "not yet"})
     (found,) = recorded(more, full).values()
@@ -117,7 +117,7 @@ def test_a_deleted_topic_has_a_tombstone_until_it_is_purged() -> None:
         ({"deleted_at_ms": 0}, False),
     ],
 )
-def test_each_epoch_says_it_again(change: dict[str, Any], expected: bool) -> None:
+def test_each_epoch_rewrites_the_topic_manifest(change: dict[str, Any], expected: bool) -> None:
     (wanted,) = recorded(ORDERS).values()
     assert is_recorded(wanted, replace(wanted, **change)) is expected
     assert not is_recorded(wanted, None)

@@ -57,7 +57,7 @@ def test_version_0_is_read() -> None:
     assert decode_value(ongoing) == _ONGOING
 
 
-def test_other_records_are_passed_over_and_broken_ones_rejected() -> None:
+def test_unknown_records_are_skipped_and_broken_ones_rejected() -> None:
     assert decode_key(b"\x00\x01whatever") is None
     with pytest.raises(DecodeError):
         decode_key(b"\x00\x00\x00\x09short")

@@ -51,7 +51,7 @@ def test_requests_during_a_pending_transition_get_concurrent_transactions() -> N
     assert driver.init()[0] is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-def test_markers_under_way_hold_the_next_transaction_up() -> None:
+def test_pending_markers_block_the_next_transaction() -> None:
     driver = Driver()
     producer = driver.begun(A)
     driver.end(producer)
@@ -62,7 +62,7 @@ def test_markers_under_way_hold_the_next_transaction_up() -> None:
     assert driver.add(producer, A) is NONE
 
 
-def test_a_second_producer_of_the_name_ends_what_the_first_began_and_fences_it() -> None:
+def test_a_new_producer_aborts_the_open_transaction_and_fences_the_old_one() -> None:
     driver = Driver()
     first = driver.begun(A)
     assert driver.init()[0] is ErrorCode.CONCURRENT_TRANSACTIONS
@@ -152,7 +152,7 @@ def test_an_epoch_that_is_still_to_come_was_given_out_by_a_successor(version: in
     assert driver.shard.verify_partitions("x", later, [A]) == {A: ErrorCode.NOT_COORDINATOR}
 
 
-def test_a_coordinator_that_may_have_a_successor_does_not_say_that_nothing_is_open() -> None:
+def test_a_possibly_deposed_coordinator_does_not_report_an_empty_transaction() -> None:
     """The successor may know of a transaction: with version 2 a client does not hear who was told."""
     driver = Driver()
     _, producer_id, epoch = driver.init()

@@ -116,7 +116,7 @@ def test_any_changed_byte_after_the_checksum_is_detected(position: int) -> None:
     assert not b.crc_ok(memoryview(batch))
 
 
-def test_a_fragment_has_no_right_checksum() -> None:
+def test_a_fragment_fails_the_checksum() -> None:
     batch = build_batch([], last_offset=0)
     assert b.crc_ok(memoryview(batch))
     assert not b.crc_ok(memoryview(batch)[:60])

@@ -100,7 +100,7 @@ def test_responses(entry: ApiRange, data: st.DataObject) -> None:
 @pytest.mark.parametrize("key", list(HAND_WRITTEN), ids=lambda key: key.name)
 @examples(15)
 @given(data=st.data())
-def test_no_cut_of_a_request_goes_unnoticed(key: ApiKey, data: st.DataObject) -> None:
+def test_every_truncation_of_a_request_is_detected(key: ApiKey, data: st.DataObject) -> None:
     entry = next(entry for entry in KAFKA_RANGES if entry.key == key)
     version = data.draw(st.integers(entry.min_version, entry.max_version))
     frame = oracle.body_frame(data.draw(oracle.entities(oracle.request_schema(key, version))))

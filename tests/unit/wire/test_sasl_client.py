@@ -53,7 +53,7 @@ def test_tokens(token: bytes, message: str | None, error: int) -> None:
 
 
 @given(data=st.binary(max_size=60))
-def test_whatever_comes_is_taken_or_rejected(data: bytes) -> None:
+def test_arbitrary_input_is_decoded_or_rejected(data: bytes) -> None:
     for decode in (decode_sasl_handshake_response, decode_sasl_authenticate_response):
         with contextlib.suppress(DecodeError):
             decode(memoryview(data))

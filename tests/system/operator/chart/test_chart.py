@@ -175,7 +175,7 @@ def test_a_digest_pins_the_image() -> None:
 
 
 @needs_helm
-def test_the_example_cluster_is_one() -> None:
+def test_the_example_cluster_has_three_brokers_and_survives_an_uninstall() -> None:
     assert not of_kind(rendered(), "Cluster")
     (cluster,) = of_kind(rendered("--set=exampleCluster.enabled=true"), "Cluster")
     assert cluster["spec"]["replicas"] == 3

@@ -163,7 +163,7 @@ def test_a_deletion_that_cannot_reach_the_bucket_warns_and_continues(policy: str
     assert delete(api, {**cluster, "spec": {**cluster["spec"], "tiering": {"bucket": "b"}}}) == reasons
 
 
-def test_delete_erases_what_is_the_clusters_and_nothing_else() -> None:
+def test_the_delete_policy_removes_only_the_objects_of_the_cluster() -> None:
     api = FakeApi()
     cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
     others = {path for path in api.objects if path.endswith("/other")}

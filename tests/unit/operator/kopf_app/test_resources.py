@@ -138,7 +138,7 @@ def test_an_api_server_outage_is_retried(caplog: pytest.LogCaptureFixture) -> No
     virtual_run.run(scenario())
 
 
-def test_outdated_brokers_are_evicted_one_by_one_and_people_learn_why() -> None:
+def test_outdated_brokers_are_evicted_one_by_one_with_a_reason() -> None:
     def made(broker_id: int, revision: str, *, ready: bool = True) -> Object:
         obj = pod(broker_id, conditions=[{"type": "Ready", "status": "True" if ready else "False"}])
         obj["metadata"]["labels"]["controller-revision-hash"] = revision
@@ -209,7 +209,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
     virtual_run.run(scenario())
 
 
-def test_a_restart_is_under_way_also_before_the_pod_shows_it() -> None:
+def test_a_restart_is_reported_before_the_pod_shows_it() -> None:
     def made(broker_id: int) -> Object:
         obj = pod(broker_id, conditions=[{"type": "Ready", "status": "True"}])
         obj["metadata"]["uid"] = f"u{broker_id}"

@@ -28,7 +28,7 @@ from strandline_operator.kopf_app import resources
 from strandline_operator.kubernetes.plan import REMOVABLE
 
 
-def test_a_cluster_shrinks_and_grows_and_says_what_it_does() -> None:
+def test_a_cluster_shrinks_and_grows_and_reports_its_progress() -> None:
     async def scenario(stage: Stage) -> tuple[list[int], list[str], int]:
         await down_and_up(stage)
         return stage.places, list(stage.said), stage.writes
@@ -66,7 +66,7 @@ def test_moves_begin_one_after_the_other_with_time_between_them() -> None:
     assert began[-1] - began[0] < SPREAD_MS / 1000
 
 
-def test_people_learn_which_pods_are_waited_for() -> None:
+def test_the_status_names_the_pods_that_scaling_waits_for() -> None:
     entry = Leaving(1, removing=True)
     state = ClusterState("demo", leaving={2: Leaving(1), 3: entry, 4: entry})
     pods = [running_pod(broker_id) for broker_id in range(5)]
@@ -103,7 +103,7 @@ def test_a_cluster_that_is_applied_again_with_fewer_brokers_loses_nothing() -> N
     assert places[-1] == 3
 
 
-def test_nothing_else_takes_a_broker_its_pod_its_volume_or_its_place() -> None:
+def test_no_other_code_removes_pods_volumes_or_stateful_sets() -> None:
     """Whoever adds a call here says why no record goes with it."""
     known = {
         "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",

@@ -171,7 +171,7 @@ def test_a_cluster_that_the_standby_did_not_watch_waits_for_both_leases(monkeypa
 
 
 @pytest.mark.parametrize("controller_delay_s", [0.5, 15.0, standby.HANDOVER_S + 5])
-def test_a_takeover_takes_nothing_from_live_brokers(monkeypatch, controller_delay_s):
+def test_a_takeover_does_not_disturb_live_brokers(monkeypatch, controller_delay_s):
     async def scenario():
         async with staged(monkeypatch, controller_delay_s) as stage:
             before = await stage.partitions()

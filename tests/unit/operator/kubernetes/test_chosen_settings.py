@@ -54,7 +54,7 @@ def test_the_operator_decides_about_files_and_listeners() -> None:
     assert {entry.name for entry in fields(BrokerConfig)} >= OPERATOR_SETTINGS
 
 
-def test_pods_are_where_the_cluster_wants_them_and_stay_ours() -> None:
+def test_pod_settings_apply_but_the_operator_labels_stay() -> None:
     pod = {
         "resources": {"requests": {"cpu": 2, "memory": "4Gi"}},
         "nodeSelector": {"pool": "kafka"},

@@ -57,7 +57,7 @@ def test_another_operator_changes_no_pod() -> None:
     assert built(cluster(), NEXT, second)[1] == second, "nor later"
 
 
-def test_a_stateful_set_of_an_operator_that_left_no_word_stays() -> None:
+def test_a_stateful_set_from_an_earlier_operator_is_unchanged() -> None:
     _, first = built(cluster(), SETTINGS, {})
     del first["StatefulSet", "demo-broker"]["metadata"]["annotations"]["strandline.io/built-from"]
     template(first)["spec"]["terminationGracePeriodSeconds"] = 7
@@ -197,7 +197,7 @@ def test_brokers_go_from_the_highest_number_down_when_they_may() -> None:
 
 
 @given(st.integers(1, 8), st.integers(0, 8), st.dictionaries(st.integers(0, 8), st.booleans()))
-def test_no_broker_loses_its_place_that_may_not_be_removed(
+def test_the_stateful_set_drops_only_removable_brokers(
     wanted: int, before: int, entries: dict[int, bool]
 ) -> None:
     state = ClusterState("demo", leaving={broker_id: Leaving(1, gone) for broker_id, gone in entries.items()})

@@ -31,7 +31,7 @@ def listener(kind: str, **more: Any) -> dict[str, Any]:
     return {"listeners": [{"name": "OUT", "port": 9094, "type": kind, **more}]}
 
 
-def test_without_racks_and_outside_addresses_there_is_nothing_to_say() -> None:
+def test_the_placement_is_empty_without_racks_and_external_addresses() -> None:
     blueprint = blueprint_of_spec({})
     assert not needs_node(blueprint)
     assert placement(blueprint, 1, None, {}) == "{}"

@@ -165,7 +165,7 @@ def test_a_leaving_or_unscheduled_broker_does_not_block_a_rollout() -> None:
     assert outcome == Wait("waiting for broker 1 to be ready")
 
 
-def test_a_pod_without_a_place_in_the_stateful_set_is_left_to_end() -> None:
+def test_a_pod_beyond_the_replica_count_is_not_restarted() -> None:
     smaller = stateful_set()
     smaller["spec"]["replicas"] = 2
     pods = [pod(0, "new"), pod(1, "new"), pod(2, "old", ready=False, idle=True)]
@@ -178,7 +178,7 @@ def test_a_deleted_topic_does_not_block_a_rollout() -> None:
     assert chosen(next_restart(stateful_set(), pods, [gone], LIVE)) == 0
 
 
-def test_people_learn_why() -> None:
+def test_a_restart_has_a_reason() -> None:
     outdated = pod(0, "old")
     outdated.pod["metadata"]["annotations"]["strandline.io/config-checksum"] = "other"
     outdated.pod["spec"] = {"containers": [{"name": "broker", "image": "example.org/strandline:1.0.0"}]}

@@ -40,7 +40,7 @@ def pod_of(spec: dict[str, Any], settings: OperatorSettings = SETTINGS) -> dict[
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_every_object_is_labelled_and_goes_with_the_cluster(name: str) -> None:
+def test_every_object_is_labelled_and_owned_by_the_cluster(name: str) -> None:
     spec, settings = CASES[name]
     for obj in children(blueprint_of_spec(spec, settings=settings)):
         metadata = obj["metadata"]
@@ -162,7 +162,7 @@ def test_brokers_find_each_other_before_they_are_ready() -> None:
     assert service["spec"]["publishNotReadyAddresses"] is True
 
 
-def test_the_template_changes_with_what_a_restart_is_needed_for_and_with_nothing_else() -> None:
+def test_the_template_changes_only_when_a_restart_is_needed() -> None:
     def template(spec: dict[str, Any], replicas: int = 3) -> Object:
         objects = children(blueprint_of_spec(spec, replicas=replicas))
         found: Object = named(objects, "StatefulSet", "demo-broker")["spec"]["template"]
@@ -221,7 +221,7 @@ def test_the_network_policy_admits_the_configured_peers() -> None:
     assert 9092 not in ingress({"networkPolicy": {"clients": []}}), "nobody"
 
 
-def test_no_variable_of_the_pod_is_put_into_what_users_write() -> None:
+def test_pod_variables_are_not_expanded_in_user_input() -> None:
     """Kubernetes would replace it, by a secret if one is there."""
     listener = {"name": "OUT", "port": 9094, "advertisedHost": "b%d.$(AWS_SECRET_ACCESS_KEY).example.org"}
     pod = named(children(blueprint_of_spec({"listeners": [listener]})), "StatefulSet", "demo-broker")
