@@ -16,7 +16,7 @@ def main() -> None:
             TOPIC, key=word, value=f"{word}!", on_delivery=lambda error, _: print(error or "acknowledged")
         )
     if producer.flush(10):
-        sys.exit(f"no answer from {BOOTSTRAP}: is `make run` running?")
+        sys.exit(f"no response from {BOOTSTRAP}: is `make run` running?")
 
     consumer = Consumer({**client, "group.id": "hello", "enable.partition.eof": True})
     consumer.assign([TopicPartition(TOPIC, 0, 0)])

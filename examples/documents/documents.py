@@ -82,7 +82,7 @@ def main() -> None:
     for file in files:
         producer.produce("documents", key=file.name, value=file.read_text(encoding="utf-8-sig"))
     if producer.flush(10):
-        sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
+        sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
 
     for document in news(options.server, "documents", producer):
         title, *sections = document.value().decode().split("\n## ")

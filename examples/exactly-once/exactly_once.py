@@ -43,7 +43,7 @@ def book(client: dict[str, Any], rng: random.Random) -> None:
             done = consumer.position(consumer.assignment())
             producer.send_offsets_to_transaction(done, consumer.consumer_group_metadata())
             producer.commit_transaction()
-    sys.exit("no answer for 30 seconds")
+    sys.exit("no response for 30 seconds")
 
 
 def ends(client: dict[str, Any]) -> list[TopicPartition]:
@@ -89,7 +89,7 @@ def main() -> None:
     try:
         since = ends(client)
     except KafkaException:
-        sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
+        sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
     if not since:
         sys.exit(f"there is no topic {BOOKINGS}: `strandline apply -f examples` makes it")
     rng = random.Random(options.seed)

@@ -67,7 +67,7 @@ def main() -> None:
         producer.list_topics(TOPIC, timeout=10)
         print(f"{collect(producer, options.files)} lines collected")
     except KafkaException:
-        sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
+        sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
     except OSError as error:
         sys.exit(str(error))
     reader = {"group.id": "log-search", "enable.auto.commit": False, "enable.partition.eof": True}

@@ -77,7 +77,7 @@ def main() -> None:
         # The server is the key, so its measurements stay in order in one partition.
         producer.produce(LATENCIES, key=server, value=json.dumps({"minute": minute, "ms": latency}))
     if producer.flush(10):
-        sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
+        sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
     group = {"group.id": "latency-watch", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     consumer = Consumer({**client, **group, "enable.partition.eof": True})
     watches = {server: Watch() for server in SERVERS}

@@ -69,7 +69,7 @@ def main() -> None:
     try:
         producer.list_topics(TOPIC, timeout=10)
     except KafkaException:
-        sys.exit(f"no answer from {options.server}: is `make run` running in another terminal?")
+        sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
     print(f"{VIEWS:,} page views, made from seed {options.seed}")
     shop = threading.Thread(target=serve_pages, args=(producer, options.seed), daemon=True)
     shop.start()
