@@ -37,7 +37,7 @@ PROGRAMS = ROOT / "e2e" / "client"
 TOKEN_S = 600
 WORKING_S = 300.0
 REFUSED_S = 5.0
-# The Java modules that Kafka's client needs.
+# The Java modules that Kafka's client needs, and the jars of the client.
 JAVA_MODULES = (
     "java.base,java.logging,java.management,java.naming,java.security.jgss,java.security.sasl,jdk.crypto.ec,"
     "jdk.unsupported"

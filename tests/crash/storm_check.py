@@ -60,7 +60,7 @@ class OffsetRead(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """`count` consecutive records of one partition, starting at `offset`."""
+    """Consecutive records of one partition from `offset`, identified by their `numbers`."""
 
     at: float
     offset: int

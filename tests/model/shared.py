@@ -68,7 +68,7 @@ class SharedMoves:
         return shared._replace(partition=target, current=0, in_flight=in_flight, former=former, broken=broken)
 
     def attempt(self, shared: Shared, number: int, target: int) -> Shared | None:
-        """Put a leader's write in flight. A write that is based on a stale view could never succeed."""
+        """Put a leader's write in flight. Return None if the limit is reached or its view is stale."""
         if self.switches.compares_and_swaps and not shared.current & (1 << number):
             return None
         if target in shared.in_flight or len(shared.in_flight) >= self.bounds.writes_in_flight:

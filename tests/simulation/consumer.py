@@ -112,7 +112,7 @@ class Follower:
         for fetched in messages.read_fetched(answer):
             position, leader, offset, reader = asked[fetched.topic, fetched.partition]
             if position.reader != reader:
-                continue  # the consumer has seeked since the request
+                continue  # a seek has changed the position since the request
             if fetched.error:
                 self._note_error(position, fetched, leader)
                 refresh = True

@@ -87,7 +87,7 @@ class Fleet:
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        # A partition that lost all replicas never becomes empty again, so its brokers can never be removed.
+        # Half of the seeds wipe no volumes, because the brokers of a partition that lost all replicas can never leave.
         self.keeps_volumes = seed % 2 == 0
         self.store = RecordingStore()
         self.now = 100.0

@@ -1,6 +1,6 @@
 """The combined mode: all features in one schedule, under the faults of the other modes.
 
-To add a feature, write a subclass of `Feature` in this folder and add it to `FEATURES`. Each feature draws from its own
+To add a feature, write a subclass of `Feature` in this package and add it to `FEATURES`. Each feature draws from its own
 random generator, so the other features keep their steps.
 """
 
