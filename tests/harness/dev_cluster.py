@@ -18,6 +18,8 @@ START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 120.0
 _INTERNAL_TOPIC_SETTINGS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
 _READY = re.compile(r"^ready bootstrap=(\S+)", re.MULTILINE)
+# Options of the deep tier. A broker would reject them as unknown settings.
+_SEARCH_VARIABLES = ("STRANDLINE_DEPTH", "STRANDLINE_SEED", "STRANDLINE_SEEDS")
 
 
 class DevClusterError(Exception):
@@ -69,6 +71,7 @@ class DevCluster:
         self.bootstrap = ""
         self._process = subprocess.Popen(
             self.command(),
+            env={name: value for name, value in os.environ.items() if name not in _SEARCH_VARIABLES},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             stdin=subprocess.DEVNULL,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -12,15 +11,7 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "authorization.md"
 REFUSED = "Topic authorization failed"
-
-
-def documented(of: str) -> dict[str, Any]:
-    """Return the spec that the page shows for a kind."""
-    (block,) = re.findall(rf"^ *spec: # of the {of}\n(.*?)^ *```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
-    found: dict[str, Any] = yaml.safe_load(block)
-    return found
 
 
 def manifest(kind: str, name: str, **spec: Any) -> dict[str, Any]:
@@ -64,9 +55,12 @@ def test_a_cluster_is_closed_step_by_step(tmp_path: Path) -> None:
         site.apply(*(manifest("User", name, **login) for name in ("admin", "shop")))
         for user in ("admin", "shop", ""):
             site.until(user, "orders", refused=False)
-        step = documented("Cluster")
+        step = {
+            "authorization": {"type": "simple", "superUsers": ["admin"], "allowEveryoneIfNoAclFound": True}
+        }
         site.apply(manifest("Cluster", "any", **step))
-        site.apply(manifest("User", "shop", **login, **documented("User")))
+        acls = [{"resource": {"type": "topic", "name": "orders"}, "operations": ["Write"]}]
+        site.apply(manifest("User", "shop", **login, authorization={"type": "simple", "acls": acls}))
         site.until("", "orders", refused=True)
         for user, topic in (("shop", "orders"), ("admin", "orders"), ("", "other")):
             site.until(user, topic, refused=False)

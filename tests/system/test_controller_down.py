@@ -9,7 +9,7 @@ import pytest
 from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_operator.cli import groups
+from strandline_operator.cli.admin import groups
 
 
 @pytest.fixture(scope="module")

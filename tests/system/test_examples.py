@@ -19,7 +19,12 @@ from tests.harness.examples import ROOT, console_of, example_cluster
 pytestmark = pytest.mark.long_running
 # These need a model, or Java and PostgreSQL: tests/foreign runs them as their pages say.
 NEEDS_MORE = {"documents", "change-data-capture"}
-PAGES = sorted(page for page in (ROOT / "examples").glob("*/README.md") if page.parent.name not in NEEDS_MORE)
+# tests/system/test_tenants_guide.py runs the tenants example, which has no program.
+PAGES = sorted(
+    page
+    for page in (ROOT / "examples").glob("*/README.md")
+    if page.parent.name not in {*NEEDS_MORE, "tenants"}
+)
 DEADLINE_S = 600  # only detects a hang
 # What differs from run to run, by example.
 VARIES = {"event-sourcing": r"[\d,]+ events"}

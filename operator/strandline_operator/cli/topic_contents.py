@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_broker.cluster.model import NO_LEADER
 from strandline_operator.cli.admin import groups, python_client, topics
 from strandline_operator.cli.client import Target
 from strandline_operator.cli.output import plural, print_table, printable, warn
@@ -44,7 +43,7 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
         warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
         return
     online = {
-        name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, NO_LEADER)]
+        name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, -1)]
         for name, topic in described.items()
     }
     topics.wait_for_partitions(admin, online)
