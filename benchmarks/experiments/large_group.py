@@ -114,7 +114,7 @@ def measure(_: System, workspace: Workspace) -> Values:
 
 
 EXPERIMENT = Experiment(
-    name="large_group",
+    name="large-group",
     title="A large consumer group",
     method=(
         "A stable group of 1,000 members with `group.protocol=consumer` and 10,000 partitions in 100 topics takes one more "
