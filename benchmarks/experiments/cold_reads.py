@@ -98,7 +98,7 @@ EXPERIMENT = Experiment(
     method=(
         "A new broker process serves 1 GB in four partitions from the bucket to a consumer on a raw socket. The control "
         "reads the same objects without a broker, six ranges of 4 MiB at a time. The S3 column is measured if "
-        "`AWS_ENDPOINT_URL_S3` names a server; here that server shares the machine."
+        "`AWS_ENDPOINT_URL_S3` names a server."
     ),
     rows=(
         Row("mb_per_s", "sequential read", "MB/s"),
