@@ -21,8 +21,7 @@ from benchmarks.systems import HOST
 PER_TOPIC = 10
 NEW_TOPICS = 30
 _SIZES = {System(f"{size:,} partitions"): size for size in (100, 10_000)}
-_IDLE_S = 60
-"""The longest period of an idle cluster's background work: the controller polls the sizes of topics."""
+_IDLE_S = 30
 _TOPICS_AT_ONCE = 100
 _RETRY_S = 0.02
 _SETTLED_S = 3.0
@@ -200,8 +199,8 @@ EXPERIMENT = Experiment(
     name="partitions",
     title="Many partitions",
     method=(
-        "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for a "
-        f"minute. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU. "
+        "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for "
+        f"{_IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU. "
         "Each broker is killed once and restarted immediately. A failover or restart ends when a client has written to "
         "every partition."
     ),

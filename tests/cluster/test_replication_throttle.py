@@ -78,12 +78,12 @@ def test_unlisted_replicas_are_not_throttled(tmp_path: Path) -> None:
 
 
 class Pace:
-    """Always the same one."""
+    """A pace that never changes."""
 
     rate = float(RATE)
 
-    def look(self, *_: object) -> None:
-        """Learn nothing."""
+    def update(self, *_: object) -> None:
+        """Ignore the measurements."""
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

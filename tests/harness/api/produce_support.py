@@ -51,7 +51,7 @@ class Bench:
             absence_error=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
             current_leader=lambda key, index: None,
         )
-        free = SimpleNamespace(level=Pressure.FREE, refuses=False)
+        free = SimpleNamespace(level=Pressure.FREE, is_rejecting=False)
         self.handler = ProduceHandler(
             cast("Any", replicas),
             cast("Any", None),

@@ -242,7 +242,10 @@ def test_markers_pass_where_a_filling_disk_rejects_producers() -> None:
         await bench.answer(bench.send(batch(), transactional_id="app"))
         refusal = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the disk is full")
         pressure: Any = SimpleNamespace(
-            level=Pressure.REFUSED, refuses=True, refusal=lambda: refusal, pause_s=lambda size, now: 0.0
+            level=Pressure.REFUSED,
+            is_rejecting=True,
+            reject_batch=lambda: refusal,
+            pause_s=lambda size, now: 0.0,
         )
         bench.handler._pressure = pressure
         refused = bench.send(batch(1), transactional_id="app")
