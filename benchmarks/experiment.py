@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import statistics
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -9,7 +10,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from benchmarks.clusters import Cluster, KafkaCluster, StrandlineCluster
-from benchmarks.page_cache import PageCacheFiller
 
 Values = dict[str, float]
 """Measured values by `Row.key`. A value that could not be measured is omitted."""
@@ -62,7 +62,6 @@ class Workspace:
     """The resources of one measurement. The runner deletes `directory` afterwards."""
 
     directory: Path
-    page_cache: PageCacheFiller | None = None
     quick: bool = False
     """Whether loads are cut to a tenth, to check that everything runs."""
 
@@ -70,17 +69,12 @@ class Workspace:
         """Return the size of a load for this run."""
         return max(1, amount // _QUICK_DIVISOR) if self.quick else amount
 
-    def warm_page_cache(self) -> None:
-        """Write back dirty pages and fill the free memory, as on a machine that has been running for a while."""
-        if self.page_cache is not None:
-            self.page_cache.fill()
-
     def medians(self, system: System, measure: Callable[[], Values]) -> Values:
         """Warm the system up with `measure`, then return the median of each value over the counted rounds."""
         warm_up = 0 if self.quick else _JVM_WARM_UP_ROUNDS if system.is_kafka else 1
         rounds = []
         for _ in range(warm_up + (1 if self.quick else _COUNTED_ROUNDS)):
-            self.warm_page_cache()
+            os.sync()  # A round must not pay for the dirty pages of the previous one.
             rounds.append(measure())
         return medians(rounds[warm_up:])
 

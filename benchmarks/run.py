@@ -15,8 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
-from dataclasses import replace
+from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks import earlier, environment, page, results
@@ -24,7 +23,6 @@ from benchmarks.experiment import Experiment, System, Workspace
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
 from benchmarks.load import LoadError
-from benchmarks.page_cache import PageCacheFiller
 from benchmarks.raw_client import RequestFailedError
 from benchmarks.systems import BrokerFailedError
 
@@ -87,9 +85,6 @@ def _measure_all(plan: Plan, run: results.Run, options: argparse.Namespace) -> t
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=options.dir)))
         workspace = Workspace(root / "cluster", quick=options.quick)
-        if not options.quick:
-            filler = stack.enter_context(closing(PageCacheFiller(root, limit_bytes=64 << 30)))
-            workspace = replace(workspace, page_cache=filler)
         if options.commit:
             stack.enter_context(earlier.running_from(stack.enter_context(earlier.checkout(options.commit))))
         for experiment, system in plan:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from pathlib import Path
@@ -34,7 +35,7 @@ def measure(system: System, workspace: Workspace) -> Values:
             cluster.prepare()
             cluster.start()
             _fill(cluster, size_bytes)
-            workspace.warm_page_cache()
+            os.sync()
             return _scale_under_load(cluster, workspace, size_bytes)
         finally:
             cluster.discard()

@@ -51,7 +51,7 @@ def measure(system: System, workspace: Workspace) -> Values:
         for _ in range(2 if system.is_kafka else 1):
             _turn(cluster, _ROLLING, turn_s, workspace.directory, None)
         for topic in [_FLAT, _ROLLING] * _TURNS:
-            workspace.warm_page_cache()
+            os.sync()
             latencies, syncs = _turn(cluster, topic, turn_s, workspace.directory, delays.get(topic))
             latencies_s[topic] += latencies
             syncs_s[topic] += syncs

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import time
 
 from benchmarks import cpu, load, raw_client, segments, topics
@@ -41,7 +42,7 @@ def _round(cluster: Cluster, workspace: Workspace, topic: str) -> Values:
         }
         values |= prefixed(name, measured)
     time.sleep(1)  # Latency must not include the write-back of the previous load.
-    workspace.warm_page_cache()
+    os.sync()
     count = workspace.scaled(_SEQUENTIAL_REQUESTS)
     seen = raw_client.alone(HOST, cluster.port(leader), topic.encode(), partitions, load.values()[0], count)
     return values | {"sequential_p50_us": seen.p50_us, "sequential_p99_us": seen.p99_us}
