@@ -68,13 +68,15 @@ def measure(system: System, workspace: Workspace) -> Values:
         began = time.monotonic()
         cluster.restart()
         writer.write()
-        return medians(failovers) | {
+        values = medians(failovers) | {
             "restart_s": time.monotonic() - began,
             "idle_broker_percent": 100 * max(idle.brokers),
             "idle_controller_percent": 100 * idle.controller,
             "new_topic_ms": 1000 * (new.total - idle.total * new.at) / NEW_TOPICS,
             "new_topic_controller_ms": 1000 * (new.controller - idle.controller * new.at) / NEW_TOPICS,
         }
+    # A negative cost means that background work ended between the idle measurement and the new topics.
+    return {key: value for key, value in values.items() if value >= 0}
 
 
 class Writer:
@@ -200,7 +202,8 @@ EXPERIMENT = Experiment(
     title="Many partitions",
     method=(
         "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for "
-        f"{_IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU. "
+        f"{_IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU, "
+        "and is omitted if that difference is negative. "
         "Each broker is killed once and restarted immediately. A failover or restart ends when a client has written to "
         "every partition."
     ),
