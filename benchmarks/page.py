@@ -39,7 +39,7 @@ Use an idle Linux machine with 30 GB of free disk space. The first four commands
 
 | command | measures |
 |---|---|
-| `make bench` | Strandline in all sections but the last two |
+| `make bench` | Strandline in all sections except many partitions and Kubernetes |
 | `make bench-kafka` | Strandline and Kafka in turn; needs Java and Maven |
 | `make bench-partitions` | many partitions |
 | `make e2e-lab`, then `python -m e2e.outputs --measured` | Kubernetes |
