@@ -28,13 +28,18 @@ class _AuthenticationErrors(logging.Handler):
 def produce_with_kafka_python(topic: str, **settings: Any) -> str:
     """Authenticate and produce one record. Return the client's authentication errors, or an empty string."""
     errors = _AuthenticationErrors()
-    logging.getLogger("kafka").addHandler(errors)
+    logger = logging.getLogger("kafka")
+    # A command that an earlier test invoked in this process may have silenced the logger.
+    level = logger.level
+    logger.setLevel(logging.WARNING)
+    logger.addHandler(errors)
     try:
         # With an API version, a consumer connects in the background instead of blocking in its constructor.
         with closing(kafka.KafkaConsumer(api_version=(4, 2, 0), **settings)) as consumer:
             wait_for(lambda: errors.messages or consumer._cluster.brokers(), interval_s=0.01)
     finally:
-        logging.getLogger("kafka").removeHandler(errors)
+        logger.removeHandler(errors)
+        logger.setLevel(level)
     if errors.messages:
         del consumer
         gc.collect()  # the client leaks sockets, whose warnings must not appear in a later test
