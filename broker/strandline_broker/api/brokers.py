@@ -21,6 +21,7 @@ from strandline_broker.cluster.view import ClusterCache
 _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 
 _FORMAT_WITH_CONSUMER_GROUPS = 4
+_FORMAT_WITH_SHARE_GROUPS = 5
 
 
 class BrokerAddress(NamedTuple):
@@ -57,6 +58,11 @@ def transaction_version(view: ClusterCache) -> int:
 def group_version(view: ClusterCache) -> int:
     """Return 1 if every broker, even one that is down, can load consumer groups (KIP-848), and 0 otherwise."""
     return int(view.format_version >= _FORMAT_WITH_CONSUMER_GROUPS)
+
+
+def share_version(view: ClusterCache) -> int:
+    """Return 1 if every broker, even one that is down, supports share groups (KIP-932), and 0 otherwise."""
+    return int(view.format_version >= _FORMAT_WITH_SHARE_GROUPS)
 
 
 def controller_id(view: ClusterCache, listener: str, own_id: int = -1) -> int:

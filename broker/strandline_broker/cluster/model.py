@@ -109,7 +109,7 @@ ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = 5
 """The version of stored and inter-broker formats that this broker announces (docs/formats.md, "Format versions")."""
 UNANNOUNCED_FORMAT_VERSION: Final = 2
 """Assumed for a broker whose Lease announces no format version."""

@@ -1,0 +1,113 @@
+"""The durable state of a share partition, and the interface through which brokers access it.
+
+A *share partition* is one share group's view of one partition. The share coordinator stores its state in
+`__share_group_state`. The group coordinator initializes and deletes the state, and the partition's leader reads and
+updates it.
+
+Source: Apache Kafka 4.2, `Persister`, `PersisterStateBatch`, `RecordState`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple, Protocol
+from uuid import UUID
+
+UNSET: Final = -1
+"""An offset, epoch or count that is not known. The leader resolves an unset start offset with `share.auto.offset.reset`."""
+
+
+class SharePartitionKey(NamedTuple):
+    """The identity of a share partition."""
+
+    group_id: str
+    topic_id: UUID
+    partition: int
+
+
+class DeliveryState(IntEnum):
+    """The state of a record, with Kafka's numbers. ACQUIRED is never stored."""
+
+    AVAILABLE = 0
+    ACQUIRED = 1
+    ACKNOWLEDGED = 2
+    ARCHIVED = 4
+
+
+class StateBatch(NamedTuple):
+    """A range of offsets that have the same state and delivery count. `last_offset` is inclusive."""
+
+    first_offset: int
+    last_offset: int
+    state: DeliveryState
+    delivery_count: int
+
+
+class ShareState(NamedTuple):
+    """The stored state of a share partition, or an update to it.
+
+    The group is done with all records below `start_offset`. `batches` are sorted and disjoint, and an offset in none of
+    them is available with a delivery count of 0. `delivery_complete_count` counts the acknowledged and archived offsets
+    from `start_offset` on. `state_epoch` rises whenever the group coordinator initializes the state again.
+
+    `record_epoch` is the leader epoch of the highest record that the state describes, or UNSET. A new leader uses it to
+    detect that this record was truncated, even if a new record has taken its offset.
+    """
+
+    state_epoch: int
+    start_offset: int
+    record_epoch: int
+    delivery_complete_count: int
+    batches: Sequence[StateBatch]
+
+
+class ShareSummary(NamedTuple):
+    """The stored state without its batches. `leader_epoch` is the epoch of the last leader that read or wrote it."""
+
+    state_epoch: int
+    leader_epoch: int
+    start_offset: int
+    delivery_complete_count: int
+
+
+class ShareStateStore(Protocol):
+    """Sends requests to the share coordinator of a key, which may be this broker.
+
+    A call starts immediately, and concurrent calls for one coordinator share requests. A change completes when it is
+    committed. Every call retries while the coordinator moves or loads, and finishes within a few seconds. It fails with a
+    KafkaError. After COORDINATOR_NOT_AVAILABLE the outcome of a change is unknown, and it may still take effect later.
+    """
+
+    def initialize(self, key: SharePartitionKey, state_epoch: int, start_offset: int) -> Awaitable[None]:
+        """Replace the state with an empty one. With an UNSET `start_offset`, existing progress is kept.
+
+        Raises FENCED_STATE_EPOCH if the stored state epoch is higher.
+        """
+        ...
+
+    def read(self, key: SharePartitionKey, leader_epoch: int) -> Awaitable[ShareState]:
+        """Return the state, and fence the writes of earlier leader epochs.
+
+        Raises FENCED_LEADER_EPOCH, or UNKNOWN_TOPIC_OR_PARTITION if the state is not initialized.
+        """
+        ...
+
+    def write(
+        self, key: SharePartitionKey, leader_epoch: int, update: ShareState, *, replace: bool = False
+    ) -> Awaitable[None]:
+        """Merge an update into the state. The caller keeps at most one write per key in flight.
+
+        A merge never lowers the start offset or a delivery count, and never reopens an acknowledged or archived record,
+        so a late or repeated write is harmless. With `replace`, the update becomes the whole state, which may move the
+        start offset back. Raises FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH, or UNKNOWN_TOPIC_OR_PARTITION as `read` does.
+        """
+        ...
+
+    def summarize(self, key: SharePartitionKey) -> Awaitable[ShareSummary | None]:
+        """Return a summary of the committed state, or None if the state is not initialized."""
+        ...
+
+    def delete(self, key: SharePartitionKey) -> Awaitable[None]:
+        """Delete the state, if there is any."""
+        ...
