@@ -653,6 +653,56 @@ class BrokerConfig(TieringConfig):
         kafka="group.consumer.migration.policy",
         choices=("bidirectional", "upgrade", "downgrade", "disabled"),
     )
+    group_share_session_timeout_ms: int = key(
+        45_000,
+        "Session timeout in a share group, unless the group sets `share.session.timeout.ms`.",
+        kafka="group.share.session.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_share_heartbeat_interval_ms: int = key(
+        5_000,
+        "Heartbeat interval in a share group, unless the group sets `share.heartbeat.interval.ms`.",
+        kafka="group.share.heartbeat.interval.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_share_max_size: int = key(
+        200,
+        "Maximum number of members in a share group.",
+        kafka="group.share.max.size",
+        minimum=1,
+        maximum=1_000,
+    )
+    group_share_record_lock_duration_ms: int = key(
+        30_000,
+        "Time that a member of a share group has to acknowledge a record, unless the group sets "
+        "`share.record.lock.duration.ms`.",
+        kafka="group.share.record.lock.duration.ms",
+        minimum=1,
+        maximum=3_600_000,
+    )
+    group_share_delivery_count_limit: int = key(
+        5,
+        "Number of deliveries to a share group after which an unacknowledged record is archived.",
+        kafka="group.share.delivery.count.limit",
+        minimum=2,
+        maximum=10,
+    )
+    group_share_partition_max_record_locks: int = key(
+        2_000,
+        "Maximum number of records that a share group may have in flight in one partition.",
+        kafka="group.share.partition.max.record.locks",
+        minimum=100,
+        maximum=10_000,
+    )
+    group_share_max_share_sessions: int = key(
+        2_000,
+        "Maximum number of share sessions on this broker. Each member has one on every broker that it fetches from.",
+        kafka="group.share.max.share.sessions",
+        minimum=1,
+        maximum=INT_MAX,
+    )
     offset_metadata_max_bytes: int = key(
         4_096,
         "Longest metadata of a committed offset, in characters.",
@@ -733,11 +783,10 @@ class BrokerConfig(TieringConfig):
                 "connection_failed_authentication_delay_ms: must be below connections_max_idle_ms="
                 f"{self.connections_max_idle_ms}"
             )
-        if self.group_consumer_heartbeat_interval_ms >= self.group_consumer_session_timeout_ms:
-            problems.append(
-                "group_consumer_heartbeat_interval_ms: must be below "
-                f"group_consumer_session_timeout_ms={self.group_consumer_session_timeout_ms}"
-            )
+        for kind in ("consumer", "share"):
+            interval, timeout = f"group_{kind}_heartbeat_interval_ms", f"group_{kind}_session_timeout_ms"
+            if getattr(self, interval) >= getattr(self, timeout):
+                problems.append(f"{interval}: must be below {timeout}={getattr(self, timeout)}")
         if self.replica_fetch_wait_max_ms > self.replica_lag_time_max_ms:
             problems.append(
                 f"replica_fetch_wait_max_ms: must not be above replica_lag_time_max_ms={self.replica_lag_time_max_ms}, "
@@ -834,6 +883,9 @@ class BrokerConfig(TieringConfig):
             consumer_heartbeat_interval_ms=self.group_consumer_heartbeat_interval_ms,
             consumer_max_size=self.group_consumer_max_size,
             consumer_migration_policy=self.group_consumer_migration_policy,
+            share_session_timeout_ms=self.group_share_session_timeout_ms,
+            share_heartbeat_interval_ms=self.group_share_heartbeat_interval_ms,
+            share_max_size=self.group_share_max_size,
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_minutes=self.offsets_retention_minutes,
             offsets_retention_check_interval_ms=self.offsets_retention_check_interval_ms,
