@@ -394,6 +394,11 @@ CASES = [
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
         lambda _: {"deletions": [{"name": "mallory", "mechanism": 1}], "upsertions": []},
     ),
+    *(
+        Case(key, lambda _: {"group_id": GROUP, **of_topics("partition", {"topic_id": bytes(16)})})
+        for key in ApiKey
+        if "SHARE_GROUP_STATE" in key.name
+    ),
     Case(ApiKey.DESCRIBE_ACLS, lambda _: ANY_ACL),
     Case(ApiKey.CREATE_ACLS, lambda _: {"creations": [{**ACL, "host": "nowhere"}]}),
     Case(ApiKey.DELETE_ACLS, lambda _: {"filters": [{**ANY_ACL, "principal_filter": "User:mallory"}]}),

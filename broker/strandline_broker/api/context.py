@@ -22,10 +22,12 @@ from strandline_broker.wire.apis import Registry
 if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
+    from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.machine import Ticket, TxnPartition
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.partition import Marker
+    from strandline_broker.share.state import ShareStateStore
     from strandline_broker.wire.apis import ApiKey
 
 _MILLISECOND = timedelta(milliseconds=1)
@@ -320,6 +322,16 @@ class BrokerApi(Protocol):
     @property
     def transactions(self) -> TransactionCoordinator:
         """The transactional ids that this broker coordinates."""
+        ...
+
+    @property
+    def share_coordinator(self) -> ShareCoordinator:
+        """The share partitions whose state this broker stores."""
+        ...
+
+    @property
+    def share_state(self) -> ShareStateStore:
+        """Accesses the state of a share partition through its coordinator, which may be another broker."""
         ...
 
     @property

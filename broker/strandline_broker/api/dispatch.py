@@ -72,6 +72,14 @@ ColdHandler = Callable[["BrokerApi", "Request"], ColdResult]
 
 HOT = (ApiKey.PRODUCE, ApiKey.FETCH)
 FRAME = (ApiKey.API_VERSIONS, ApiKey.METADATA, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
+LAZY_FRAME: Mapping[ApiKey, str] = {
+    ApiKey.INITIALIZE_SHARE_GROUP_STATE: "initialize_share_group_state",
+    ApiKey.READ_SHARE_GROUP_STATE: "read_share_group_state",
+    ApiKey.WRITE_SHARE_GROUP_STATE: "write_share_group_state",
+    ApiKey.DELETE_SHARE_GROUP_STATE: "delete_share_group_state",
+    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: "read_share_group_state_summary",
+}
+"""Frame handlers that are imported on first use: the module in `api.handlers`, which has `create_handler(broker)`."""
 COLD: Mapping[ApiKey, str] = {
     ApiKey.LIST_OFFSETS: "list_offsets",
     ApiKey.OFFSET_COMMIT: "offset_commit",
@@ -121,7 +129,7 @@ COLD: Mapping[ApiKey, str] = {
     ApiKey.DELETE_ACLS: "delete_acls",
 }
 """Module of each cold API, in `api.handlers`."""
-IMPLEMENTED: tuple[ApiKey, ...] = (*HOT, *FRAME, *COLD)
+IMPLEMENTED: tuple[ApiKey, ...] = (*HOT, *FRAME, *LAZY_FRAME, *COLD)
 REQUIRED_PERMISSIONS: Mapping[ApiKey, tuple[tuple[AccessRequirement, ...], ...]] = {
     ApiKey.PRODUCE: ((WRITE_TOPIC,),),
     ApiKey.FETCH: ((READ_TOPIC,),),
@@ -175,6 +183,11 @@ REQUIRED_PERMISSIONS: Mapping[ApiKey, tuple[tuple[AccessRequirement, ...], ...]]
     ApiKey.DESCRIBE_ACLS: ((DESCRIBE_CLUSTER,),),
     ApiKey.CREATE_ACLS: ((ALTER_CLUSTER,),),
     ApiKey.DELETE_ACLS: ((ALTER_CLUSTER,),),
+    ApiKey.INITIALIZE_SHARE_GROUP_STATE: ((CLUSTER_ACTION,),),
+    ApiKey.READ_SHARE_GROUP_STATE: ((CLUSTER_ACTION,),),
+    ApiKey.WRITE_SHARE_GROUP_STATE: ((CLUSTER_ACTION,),),
+    ApiKey.DELETE_SHARE_GROUP_STATE: ((CLUSTER_ACTION,),),
+    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: ((CLUSTER_ACTION,),),
 }
 """The permissions that each API requires: one from each inner tuple, on the named resources. Handlers check them."""
 _loaded: dict[ApiKey, ColdHandler] = {}
@@ -287,6 +300,9 @@ class Dispatcher:
             return self._fetch.handle(connection, header, frame)
         key = ApiKey(api_key)
         frame_handler = self._frame_handlers.get(key)
+        if frame_handler is None and key in LAZY_FRAME:
+            module = importlib.import_module(f"strandline_broker.api.handlers.{LAZY_FRAME[key]}")
+            frame_handler = self._frame_handlers[key] = module.create_handler(self._broker)
         if frame_handler is not None:
             return frame_handler.handle(connection, header, frame)
         return self._cold(key, connection, header, frame)

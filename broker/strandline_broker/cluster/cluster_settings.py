@@ -1,10 +1,9 @@
 """The settings in `Cluster.spec.config`, the defaults that topics inherit, and the partition limits. Pure.
 
-Besides topic defaults, the settings control the layout of `__consumer_offsets` and `__transaction_state`, leader
-rebalancing, reassignments, the number of partitions and automatic topic creation. They have Kafka's names and meanings
-wherever Kafka has an equivalent.
+Besides topic defaults, the settings control the layout of the internal topics, leader rebalancing, reassignments, the
+number of partitions and automatic topic creation. They have Kafka's names and meanings wherever Kafka has an equivalent.
 
-Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `ReplicationConfigs`.
+Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `ShareCoordinatorConfig`, `ReplicationConfigs`.
 """
 
 from __future__ import annotations
@@ -26,6 +25,10 @@ TRANSACTIONS_PARTITIONS = "transaction.state.log.num.partitions"
 TRANSACTIONS_REPLICATION_FACTOR = "transaction.state.log.replication.factor"
 TRANSACTIONS_MIN_ISR = "transaction.state.log.min.isr"
 TRANSACTIONS_SEGMENT_BYTES = "transaction.state.log.segment.bytes"
+SHARE_STATE_PARTITIONS = "share.coordinator.state.topic.num.partitions"
+SHARE_STATE_REPLICATION_FACTOR = "share.coordinator.state.topic.replication.factor"
+SHARE_STATE_MIN_ISR = "share.coordinator.state.topic.min.isr"
+SHARE_STATE_SEGMENT_BYTES = "share.coordinator.state.topic.segment.bytes"
 AUTO_LEADER_REBALANCE = "auto.leader.rebalance.enable"
 LEADER_IMBALANCE_CHECK_INTERVAL = "leader.imbalance.check.interval.seconds"
 REASSIGNMENT_MAX_PARTITIONS = "reassignment.max.partitions"
@@ -94,6 +97,35 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
             1 << 20,
             (1 << 31) - 1,
             "Segment size of __transaction_state. Small segments speed up compaction and loading.",
+        ),
+        _setting(
+            SHARE_STATE_PARTITIONS,
+            50,
+            1,
+            10_000,
+            "Partitions of __share_group_state; cannot change once a share group has been used.",
+        ),
+        _setting(
+            SHARE_STATE_REPLICATION_FACTOR,
+            3,
+            1,
+            32_767,
+            "Replicas of __share_group_state. Capped at the number of brokers, and raised as brokers are added.",
+        ),
+        _setting(
+            SHARE_STATE_MIN_ISR,
+            2,
+            1,
+            32_767,
+            "In-sync replicas that must have a share group's acknowledgement. Unset: `min.insync.replicas` if set, else 2 "
+            "with three or more replicas and 1 with fewer.",
+        ),
+        _setting(
+            SHARE_STATE_SEGMENT_BYTES,
+            8 << 20,
+            1 << 20,
+            (1 << 31) - 1,
+            "Segment size of __share_group_state. Small segments speed up compaction and loading.",
         ),
         ConfigKey(
             AUTO_LEADER_REBALANCE,

@@ -1,25 +1,31 @@
-"""The internal topics, and the mapping of group ids and transactional ids to their partitions. Pure.
+"""The internal topics, and the mapping of groups, transactional ids and share partitions to their partitions. Pure.
 
 Internal topics are PartitionSets without a Topic object. The controller creates `__consumer_offsets` with the Cluster, and
-`__transaction_state` when a producer first needs it. The mapping depends on the partition count, so that count is fixed at
-creation. The replication factor grows as the cluster gains brokers.
+`__transaction_state` and `__share_group_state` on first use. The mapping depends on the partition count, so that count is
+fixed at creation. The replication factor grows as the cluster gains brokers.
 
 Clients never compute the mapping, but all brokers must agree on it, and tools that read the topics expect Kafka's.
 
 Source: Apache Kafka 4.2, `org.apache.kafka.common.internals.Topic`, `GroupCoordinatorConfig`, `TransactionLogConfig`,
-`GroupCoordinatorService.partitionFor`, `Utils.abs`; Java's `String.hashCode`.
+`GroupCoordinatorService.partitionFor`, `SharePartitionKey.asCoordinatorKey`, `Utils.abs`; Java's `String.hashCode`.
 """
 
 from __future__ import annotations
 
+import base64
 import functools
 from collections.abc import Mapping
 from dataclasses import dataclass
+from uuid import UUID
 
 from strandline_broker.cluster.cluster_settings import (
     OFFSETS_PARTITIONS,
     OFFSETS_REPLICATION_FACTOR,
     OFFSETS_SEGMENT_BYTES,
+    SHARE_STATE_MIN_ISR,
+    SHARE_STATE_PARTITIONS,
+    SHARE_STATE_REPLICATION_FACTOR,
+    SHARE_STATE_SEGMENT_BYTES,
     TRANSACTIONS_MIN_ISR,
     TRANSACTIONS_PARTITIONS,
     TRANSACTIONS_REPLICATION_FACTOR,
@@ -67,11 +73,25 @@ def transaction_state(cluster_config: Mapping[str, str], *, brokers: int) -> Int
     because an outcome that is already visible in some partitions must not be lost.
     """
     factor = min(setting(cluster_config, TRANSACTIONS_REPLICATION_FACTOR), max(brokers, 1))
-    config = _compacted(cluster_config, factor, TRANSACTIONS_SEGMENT_BYTES)
-    if TRANSACTIONS_MIN_ISR in cluster_config:
-        config[_MIN_ISR] = str(setting(cluster_config, TRANSACTIONS_MIN_ISR))
-    config["unclean.leader.election.enable"] = "false"
+    config = _never_unclean(cluster_config, factor, TRANSACTIONS_SEGMENT_BYTES, TRANSACTIONS_MIN_ISR)
     return InternalTopic(TRANSACTION_STATE, setting(cluster_config, TRANSACTIONS_PARTITIONS), factor, config)
+
+
+def share_group_state(cluster_config: Mapping[str, str], *, brokers: int) -> InternalTopic:
+    """Return the layout of `__share_group_state`, by the rules of `transaction_state`. Raises InvalidTopicConfig."""
+    factor = min(setting(cluster_config, SHARE_STATE_REPLICATION_FACTOR), max(brokers, 1))
+    config = _never_unclean(cluster_config, factor, SHARE_STATE_SEGMENT_BYTES, SHARE_STATE_MIN_ISR)
+    return InternalTopic(SHARE_GROUP_STATE, setting(cluster_config, SHARE_STATE_PARTITIONS), factor, config)
+
+
+def _never_unclean(
+    cluster_config: Mapping[str, str], factor: int, segment_bytes: str, min_isr: str
+) -> dict[str, str]:
+    config = _compacted(cluster_config, factor, segment_bytes)
+    if min_isr in cluster_config:
+        config[_MIN_ISR] = str(setting(cluster_config, min_isr))
+    config["unclean.leader.election.enable"] = "false"
+    return config
 
 
 def _compacted(cluster_config: Mapping[str, str], factor: int, segment_bytes: str) -> dict[str, str]:
@@ -92,6 +112,13 @@ def partition_for(key: str, partition_count: int) -> int:
     """Return the partition of `key` among `partition_count`."""
     hashed = java_hash(key)
     return (0 if hashed == _INT_MIN else abs(hashed)) % partition_count
+
+
+@functools.lru_cache(maxsize=4096)
+def share_partition_for(group_id: str, topic_id: UUID, partition: int, partition_count: int) -> int:
+    """Return the partition of `__share_group_state` that stores a share partition."""
+    encoded_id = base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
+    return partition_for.__wrapped__(f"{group_id}:{encoded_id}:{partition}", partition_count)
 
 
 def java_hash(text: str) -> int:

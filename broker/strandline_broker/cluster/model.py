@@ -84,6 +84,7 @@ ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
 ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
 ANNOTATION_RESTORED_FROM: Final = f"{GROUP}/restored-from"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
+ANNOTATION_USES_SHARE_GROUPS: Final = f"{GROUP}/uses-share-groups"
 
 # Measured: patching a PartitionSet of 100 partitions costs an API server 14 to 30 ms, one of 1,000 over 100 ms.
 SLICE_SIZE: Final = 100
@@ -117,6 +118,8 @@ HIDDEN_PARTITIONS_VERSION: Final = 3
 """From this format version on, hidden partitions are replicated and transactions track topic ids."""
 COMPACTED_MANIFESTS_VERSION: Final = 4
 """From this format version on, compacted topics are uploaded to the bucket."""
+SHARE_GROUPS_VERSION: Final = 5
+"""From this format version on, share groups and their state may be created."""
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
@@ -1301,8 +1304,9 @@ class ClusterState:
 
     Some fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
     clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
-    credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`.
-    `flush` is the state of the newest flush (`cluster.flush`).
+    credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`,
+    and `uses_share_groups` once a group needs `__share_group_state`. `flush` is the state of the newest flush
+    (`cluster.flush`).
 
     `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
 
@@ -1324,6 +1328,7 @@ class ClusterState:
     spread_over: frozenset[int] | None = None
     users_version: str = ""
     uses_transactions: bool = False
+    uses_share_groups: bool = False
     tenants: str = ""
     has_annotations: bool = field(default=False, compare=False)
     flush: str = ""
@@ -1367,6 +1372,7 @@ class ClusterState:
             tenants=annotations.get(ANNOTATION_TENANTS, ""),
             has_annotations="annotations" in metadata,
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
+            uses_share_groups=annotations.get(ANNOTATION_USES_SHARE_GROUPS) == "true",
             restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
             if ANNOTATION_RESTORE in annotations
             else None,
@@ -1403,6 +1409,8 @@ class ClusterState:
             annotations[ANNOTATION_TENANTS] = self.tenants
         if self.uses_transactions:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
+        if self.uses_share_groups:
+            annotations[ANNOTATION_USES_SHARE_GROUPS] = "true"
         if self.restore is not None:
             annotations[ANNOTATION_RESTORE] = self.restore.text
         return new_object(

@@ -86,6 +86,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
+    from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transaction_gate import CoordinatorGate
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.log import Log
@@ -99,6 +100,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
+    from strandline_broker.share.state import ShareStateStore
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
@@ -213,6 +215,16 @@ class Broker:
     def transactions(self) -> TransactionCoordinator:
         """The transactional ids that this broker coordinates."""
         return self.coordinators.transactions
+
+    @property
+    def share_coordinator(self) -> ShareCoordinator:
+        """The share partitions whose state this broker stores."""
+        return self.coordinators.share_coordinator
+
+    @property
+    def share_state(self) -> ShareStateStore:
+        """Accesses the state of a share partition through its coordinator, which may be another broker."""
+        return self.coordinators.share_state
 
     @property
     def gate(self) -> CoordinatorGate:

@@ -1,20 +1,25 @@
-"""Connects the group coordinator and the transaction coordinator of one broker.
+"""Connects the group coordinator, the transaction coordinator and the share coordinator of one broker.
 
 A transaction's markers also go to the `__consumer_offsets` partitions that contain its offsets, so the transaction
 coordinator writes these markers through the group coordinator. Conversely, transactional offsets are accepted only after a
 check with the transaction's coordinator, which may run on another broker.
+
+The share coordinator is imported and created on first use, so that a cluster without share groups does not pay for it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 from typing import TYPE_CHECKING
 
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.coordinator.markers import MarkerWriter
 from strandline_broker.coordinator.orphans import OrphanAborter
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
+from strandline_broker.errors import KafkaError
 
 if TYPE_CHECKING:
     import random
@@ -24,6 +29,8 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import SnapshotSource
+    from strandline_broker.coordinator.share import ShareCoordinator
+    from strandline_broker.coordinator.share_client import ShareStateClient
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
@@ -48,6 +55,20 @@ class Coordinators:
     ) -> None:
         """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
         loop = asyncio.get_running_loop()
+        self._replicas = replicas
+        self._share: tuple[ShareCoordinator, ShareStateClient] | None = None
+        self._create_share = functools.partial(
+            _create_share,
+            config,
+            replicas,
+            store,
+            view,
+            connect,
+            self._group_position,
+            clock,
+            rng,
+            run_blocking,
+        )
         self.groups = GroupCoordinator(
             config.group_config(),
             view=view,
@@ -77,18 +98,75 @@ class Coordinators:
         self.gate = CoordinatorGate(config.broker_id, self.transactions, connect, loop)
         self.orphans = OrphanAborter(config.broker_id, view, replicas, self.transactions, connect, clock)
 
+    @property
+    def share_coordinator(self) -> ShareCoordinator:
+        """The share partitions whose state this broker stores."""
+        self._share = self._share or self._create_share()
+        return self._share[0]
+
+    @property
+    def share_state(self) -> ShareStateClient:
+        """Accesses the state of any share partition."""
+        self._share = self._share or self._create_share()
+        return self._share[1]
+
+    def _group_position(self, group_id: str) -> tuple[int, int] | None:
+        try:
+            partition = self._replicas.partition(CONSUMER_OFFSETS, self.groups.partition_of(group_id))
+        except KafkaError:
+            return None
+        return (partition.leader_epoch, partition.log.end_offset) if partition.is_leader else None
+
     def reconcile(self) -> None:
         """Load the partitions that this broker now leads and unload the others. Call this after every role change."""
         self.groups.reconcile()
         self.transactions.reconcile()
+        if self._share is not None or SHARE_GROUP_STATE in self._replicas.by_key:
+            self.share_coordinator.reconcile()
 
     def expire(self) -> None:
         """Fail the requests whose commit has timed out. Call this several times per second."""
         self.groups.expire()
         self.transactions.expire()
+        if self._share is not None:
+            self.share_coordinator.expire()
+            self.share_state.expire()
 
     async def close(self) -> None:
         """Stop the coordinators. Waiting clients get an error that makes them rediscover their coordinator."""
         await self.gate.close()
         await self.transactions.close()
         await self.groups.close()
+        if self._share is not None:
+            await self.share_state.close()
+            await self.share_coordinator.close()
+
+
+def _create_share(
+    config: BrokerConfig,
+    replicas: ReplicaManager,
+    store: ClusterStore,
+    view: ClusterView,
+    connect: Callable[[int], Awaitable[PeerConnection]],
+    group_position: Callable[[str], tuple[int, int] | None],
+    clock: Clock,
+    rng: random.Random,
+    run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
+) -> tuple[ShareCoordinator, ShareStateClient]:
+    from strandline_broker.coordinator.share import ShareCoordinator
+    from strandline_broker.coordinator.share_client import ShareStateClient
+
+    loop = asyncio.get_running_loop()
+    coordinator = ShareCoordinator(
+        store=store,
+        view=view,
+        replicas=replicas,
+        clock=clock,
+        rng=rng,
+        loop=loop,
+        run_blocking=run_blocking,
+        commit_timeout_ms=config.offsets_commit_timeout_ms,
+    )
+    return coordinator, ShareStateClient(
+        config.broker_id, coordinator, connect=connect, group_position=group_position, rng=rng, loop=loop
+    )

@@ -53,6 +53,9 @@ class ShareState(NamedTuple):
 
     `record_epoch` is the leader epoch of the highest record that the state describes, or UNSET. A new leader uses it to
     detect that this record was truncated, even if a new record has taken its offset.
+
+    `generation` is a random number that changes whenever progress is discarded. An update repeats the generation that its
+    leader read, because the state epochs of a recreated or restored group start again.
     """
 
     state_epoch: int
@@ -60,6 +63,7 @@ class ShareState(NamedTuple):
     record_epoch: int
     delivery_complete_count: int
     batches: Sequence[StateBatch]
+    generation: int = UNSET
 
 
 class ShareSummary(NamedTuple):
@@ -69,20 +73,22 @@ class ShareSummary(NamedTuple):
     leader_epoch: int
     start_offset: int
     delivery_complete_count: int
+    generation: int = UNSET
 
 
 class ShareStateStore(Protocol):
     """Sends requests to the share coordinator of a key, which may be this broker.
 
-    A call starts immediately, and concurrent calls for one coordinator share requests. A change completes when it is
-    committed. Every call retries while the coordinator moves or loads, and finishes within a few seconds. It fails with a
-    KafkaError. After COORDINATOR_NOT_AVAILABLE the outcome of a change is unknown, and it may still take effect later.
+    A call starts immediately and returns an asyncio future. Concurrent calls for one coordinator share requests. A change
+    completes when it is committed, and a result reflects every change that completed before the call. Every call retries
+    while the coordinator moves or loads, and finishes within a few seconds. It fails with a KafkaError. After
+    COORDINATOR_NOT_AVAILABLE the outcome of a change is unknown, and it may still take effect later.
     """
 
     def initialize(self, key: SharePartitionKey, state_epoch: int, start_offset: int) -> Awaitable[None]:
         """Replace the state with an empty one. With an UNSET `start_offset`, existing progress is kept.
 
-        Raises FENCED_STATE_EPOCH if the stored state epoch is higher.
+        Raises FENCED_STATE_EPOCH if a later call has overtaken this one, and UNKNOWN_TOPIC_OR_PARTITION for a purged topic.
         """
         ...
 

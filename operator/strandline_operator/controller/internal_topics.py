@@ -1,7 +1,7 @@
 """Creates a Cluster's internal topics, once and permanently. Pure.
 
-`__consumer_offsets` is created with the Cluster. `__transaction_state` is created when a broker reports the first use of
-transactions (`ClusterState.uses_transactions`), because most clusters never need it. Slice 0 is created last.
+`__consumer_offsets` is created with the Cluster. `__transaction_state` and `__share_group_state` are created when a broker
+reports their first use in the ClusterState, because most clusters never need them. Slice 0 is created last.
 
 No Topic may have these names, so decisions about Topics never touch them, but elections do. The partition count never
 changes, because it determines where each group and transactional id is stored. The replication factor only grows, with the
@@ -19,7 +19,12 @@ from uuid import UUID
 
 from strandline_broker.cluster import internal_topics, transitions
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, TRANSACTION_STATE, InternalTopic
+from strandline_broker.cluster.internal_topics import (
+    INTERNAL_TOPICS,
+    SHARE_GROUP_STATE,
+    TRANSACTION_STATE,
+    InternalTopic,
+)
 from strandline_broker.cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
@@ -41,7 +46,7 @@ class InternalOutcome:
 
 
 def decide_internal(world: World, placer: Placer) -> InternalOutcome:
-    """Decide about `__consumer_offsets`, and about `__transaction_state` once transactions are in use."""
+    """Decide about `__consumer_offsets`, and about the other internal topics once they are in use."""
     cluster = world.cluster
     if cluster is None:
         return InternalOutcome()
@@ -55,6 +60,8 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         wanted = [internal_topics.consumer_offsets(config, brokers=cluster.replicas)]
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
+        if SHARE_GROUP_STATE in recorded or (world.state is not None and world.state.uses_share_groups):
+            wanted.append(internal_topics.share_group_state(config, brokers=cluster.replicas))
     except InvalidTopicConfig:
         return outcome  # The Cluster's status already reports the error.
     for topic in wanted:
@@ -112,7 +119,9 @@ def _create(
 
 
 def _lost(name: str, recorded: int, stored: int) -> Problem:
-    users = "transactions" if name == TRANSACTION_STATE else "consumer groups"
+    users = {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(
+        name, "consumer groups"
+    )
     return Problem(
         Reason.PARTITIONS_LOST,
         f"{recorded - stored} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "

@@ -1,16 +1,18 @@
 """FindCoordinator (key 10), versions 0-6.
 
-Differences from Kafka: there are no share coordinators (INVALID_REQUEST, as in Kafka without share groups).
-`__consumer_offsets` is created with the cluster, not by the first request. While any broker runs a version without
-transactions, requests for a transaction coordinator return COORDINATOR_NOT_AVAILABLE.
+Differences from Kafka: `__consumer_offsets` is created with the cluster, not by the first request. While any broker runs a
+version without transactions or share groups, requests for that type of coordinator return COORDINATOR_NOT_AVAILABLE.
 
 Version notes: v1 key type, v3 flexible, v4 several keys at once (KIP-699), v6 share coordinators (KIP-932).
 """
 
 from __future__ import annotations
 
+import base64
+import re
 from collections.abc import Mapping
 from typing import Any
+from uuid import UUID
 
 from strandline_broker.api.authorization import CLUSTER_ACTION, DESCRIBE_GROUP, DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import BrokerAddress, leader_endpoints, transaction_version
@@ -19,6 +21,7 @@ from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.acl import GROUPLESS_CONSUMER
+from strandline_broker.share.state import SharePartitionKey
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.FIND_COORDINATOR
@@ -27,6 +30,7 @@ _GROUP, _TRANSACTION, _SHARE = 0, 1, 2
 _PERMISSIONS = {_GROUP: DESCRIBE_GROUP, _TRANSACTION: DESCRIBE_TRANSACTIONAL_ID, _SHARE: CLUSTER_ACTION}
 _FIRST_WITH_KEYS = 4
 _FIRST_WITH_SHARE = 6
+_SHARE_KEY = re.compile(r"(.+):([A-Za-z0-9_-]{22}):([0-9]{1,9})", re.DOTALL)
 _NO_BROKER = BrokerAddress(-1, "", -1, None)
 
 
@@ -64,10 +68,11 @@ def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
     if key_type in _PERMISSIONS:
         broker.access.check(request.connection, _PERMISSIONS[key_type], key)
     if key_type == _SHARE and request.version >= _FIRST_WITH_SHARE:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "share groups are not supported yet")
-    if key_type not in (_GROUP, _TRANSACTION):
+        share_key, coordinator = _parse_share_key(key), broker.share_coordinator
+        leader = coordinator.leader_of(coordinator.partition_of(share_key))
+    elif key_type not in (_GROUP, _TRANSACTION):
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"coordinator type {key_type} is not known")
-    if key_type == _TRANSACTION:
+    elif key_type == _TRANSACTION:
         if not transaction_version(broker.view):
             raise KafkaError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -83,3 +88,13 @@ def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
             ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader; try again"
         )
     return addresses[0]
+
+
+def _parse_share_key(key: str) -> SharePartitionKey:
+    match = _SHARE_KEY.fullmatch(key)
+    if match is None:
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, "the key must have the form <group id>:<topic id>:<partition>"
+        )
+    group_id, topic_id, partition = match.groups()
+    return SharePartitionKey(group_id, UUID(bytes=base64.urlsafe_b64decode(f"{topic_id}==")), int(partition))

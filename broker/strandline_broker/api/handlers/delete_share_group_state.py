@@ -1,0 +1,15 @@
+"""DeleteShareGroupState (key 86), version 0.
+
+Differences from Kafka: the state of a deleted topic can be deleted. `Cluster.spec.kafkaAdmin: None` rejects client requests
+with POLICY_VIOLATION.
+"""
+
+from __future__ import annotations
+
+import functools
+
+from strandline_broker.api.share_state import ShareStateHandler
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.DELETE_SHARE_GROUP_STATE
+create_handler = functools.partial(ShareStateHandler, api=KEY)

@@ -1,0 +1,15 @@
+"""ReadShareGroupState (key 84), version 0.
+
+Differences from Kafka: an uninitialized share partition gets UNKNOWN_TOPIC_OR_PARTITION instead of INVALID_REQUEST.
+`Cluster.spec.kafkaAdmin: None` rejects client requests with POLICY_VIOLATION.
+"""
+
+from __future__ import annotations
+
+import functools
+
+from strandline_broker.api.share_state import ShareStateHandler
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.READ_SHARE_GROUP_STATE
+create_handler = functools.partial(ShareStateHandler, api=KEY)

@@ -1,0 +1,238 @@
+"""The codecs of the five share state APIs (keys 83 to 87), for both the broker that sends and the broker that responds.
+
+All five have the same envelope: a group id in the request, and an array of topics with an array of partitions. They are
+hand-written because every acknowledgement causes a write, and because our additions are in tagged field 10000 of each
+partition, which kio's schemas lack (docs/formats.md).
+
+Source: Apache Kafka 4.2, `InitializeShareGroupStateRequest.json` and the other schemas of these APIs.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeAlias, TypeVar
+from uuid import UUID
+
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.share.coordinator.operations import (
+    DELETE,
+    INITIALIZE,
+    NO_ORDER,
+    NO_STATE,
+    READ,
+    SUMMARIZE,
+    WRITE,
+    Operation,
+    Order,
+    Stored,
+)
+from strandline_broker.share.coordinator.records import EXTENSION_TAG, encode_batches, read_batches
+from strandline_broker.share.state import UNSET, SharePartitionKey, ShareState
+from strandline_broker.wire import primitives as p
+from strandline_broker.wire.apis import ApiKey
+
+Result: TypeAlias = Stored | KafkaError | None
+"""The outcome of an operation. Only the responses to reads and summaries carry the state."""
+T = TypeVar("T")
+
+VERSIONS: Final = {INITIALIZE: 0, READ: 0, WRITE: 1, DELETE: 0, SUMMARIZE: 1}
+"""The versions that brokers send."""
+MAX_PARTITIONS: Final = 20_000
+"""Partitions in one message."""
+
+_INITIALIZE = struct.Struct(">iiq")  # partition, state epoch, start offset
+_READ = struct.Struct(">ii")  # partition, leader epoch
+_WRITE = struct.Struct(">iiiq")  # partition, state epoch, leader epoch, start offset
+_RESULT = struct.Struct(">ih")  # partition, error code
+_STATE = struct.Struct(">iq")  # state epoch, start offset
+_SUMMARY = struct.Struct(">iiq")  # state epoch, leader epoch, start offset
+# The contents of the tagged field.
+_ORDER = struct.Struct(">iqq")
+_UPDATE = struct.Struct(">iq?")  # record epoch, generation, replace
+_DETAILS = struct.Struct(">iqi")  # record epoch, generation, delivery complete count
+
+_NO_TAGS: Final = b"\x00"
+_ONE_TAG: Final = b"\x01" + p.encode_uvarint(EXTENSION_TAG)
+_UNINITIALIZED: Final = Stored(NO_STATE._replace(state_epoch=0), leader_epoch=0)
+"""The values with which Kafka describes a missing state."""
+_ERRORS: Final = {int(code): code for code in ErrorCode}
+
+
+def encode_request(operations: Sequence[Operation]) -> bytes:
+    """Encode a request body for operations of one API and one group, in the version of `VERSIONS`."""
+    rows = [(operation.key.topic_id, _encode_operation(operation)) for operation in operations]
+    return p.encode_compact_string(operations[0].key.group_id) + _encode_topics(rows)
+
+
+def decode_request(api: ApiKey, version: int, frame: p.Buffer, position: int) -> list[Operation]:
+    """Decode a request body. Raises DecodeError."""
+    try:
+        group_id, position = p.read_compact_string(frame, position)
+        return _read_topics(frame, position, functools.partial(_read_operation, api, version, group_id))
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed {api.display_name} request: {error}") from error
+
+
+def encode_response(version: int, correlation_id: int, results: Iterable[tuple[Operation, Result]]) -> bytes:
+    """Encode a whole response frame, with the partitions in the order of `results`."""
+    body = _encode_topics(
+        [
+            (operation.key.topic_id, _encode_result(operation, version, result))
+            for operation, result in results
+        ]
+    )
+    return struct.pack(">iix", len(body) + 5, correlation_id) + body
+
+
+def decode_response(operations: Sequence[Operation], body: p.Buffer) -> list[Result]:
+    """Decode the response to `encode_request(operations)` into a result for each operation. Raises DecodeError."""
+    api = operations[0].api
+    try:
+        rows = _read_topics(body, 0, functools.partial(_read_result, api))
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed {api.display_name} response: {error}") from error
+    if [row[:2] for row in rows] != [operation.key[1:] for operation in operations]:
+        raise DecodeError(f"the {api.display_name} response does not list the partitions of its request")
+    return [row[2] for row in rows]
+
+
+# -- the envelope ------------------------------------------------------------------------------------------------------
+
+
+def _encode_topics(rows: Iterable[tuple[UUID, bytes]]) -> bytes:
+    """Encode the rest of a message from its encoded partitions. Only adjacent partitions share a topic entry."""
+    topics: list[tuple[UUID, list[bytes]]] = []
+    for topic_id, row in rows:
+        if not topics or topics[-1][0].int != topic_id.int:
+            topics.append((topic_id, []))
+        topics[-1][1].append(row)
+    parts = [p.encode_uvarint(len(topics) + 1)]
+    for topic_id, partitions in topics:
+        parts += (topic_id.bytes, p.encode_uvarint(len(partitions) + 1), *partitions, _NO_TAGS)
+    parts.append(_NO_TAGS)
+    return b"".join(parts)
+
+
+def _read_topics(
+    data: p.Buffer, position: int, read_partition: Callable[[UUID, p.Buffer, int], tuple[T, int]]
+) -> list[T]:
+    rows: list[T] = []
+    topic_count, position = p.read_compact_length(data, position)
+    for _ in range(topic_count):
+        count, next_position = p.read_compact_length(data, position + 16)
+        if max(topic_count, len(rows) + count) > MAX_PARTITIONS:
+            raise DecodeError(f"more than {MAX_PARTITIONS} share partitions in one message")
+        topic_id, position = _uuid(bytes(data[position : position + 16])), next_position
+        for _ in range(count):
+            row, position = read_partition(topic_id, data, position)
+            rows.append(row)
+        position = p.skip_tagged_fields(data, position)
+    p.skip_tagged_fields(data, position)
+    return rows
+
+
+@functools.lru_cache(maxsize=1024)
+def _uuid(data: bytes) -> UUID:
+    return UUID(bytes=data)
+
+
+def _encode_extension(layout: struct.Struct, *values: int) -> bytes:
+    return _ONE_TAG + p.encode_uvarint(layout.size) + layout.pack(*values)
+
+
+def _read_extension(
+    layout: struct.Struct, data: p.Buffer, position: int
+) -> tuple[tuple[Any, ...] | None, int]:
+    """Read a partition's tagged fields, and return the values of ours if it is present."""
+    tags, position = p.read_tagged_fields(data, position)
+    return layout.unpack_from(tags[EXTENSION_TAG]) if EXTENSION_TAG in tags else None, position
+
+
+# -- partitions of requests --------------------------------------------------------------------------------------------
+
+
+def _encode_operation(operation: Operation) -> bytes:
+    api, (_, _, partition), leader_epoch, state, replace, order = operation
+    if api is WRITE:
+        return (
+            _WRITE.pack(partition, state.state_epoch, leader_epoch, state.start_offset)
+            + p.INT32.pack(UNSET)  # the coordinator counts the completed deliveries
+            + encode_batches(state.batches)
+            + _encode_extension(_UPDATE, state.record_epoch, state.generation, replace)
+        )
+    if api is INITIALIZE:
+        fields = _INITIALIZE.pack(partition, state.state_epoch, state.start_offset)
+        return fields + _encode_extension(_ORDER, *order)
+    if api is DELETE:
+        return p.INT32.pack(partition) + _encode_extension(_ORDER, *order)
+    return _READ.pack(partition, leader_epoch) + _NO_TAGS
+
+
+def _read_operation(
+    api: ApiKey, version: int, group_id: str, topic_id: UUID, data: p.Buffer, position: int
+) -> tuple[Operation, int]:
+    key = SharePartitionKey(group_id, topic_id, p.INT32.unpack_from(data, position)[0])
+    if api is WRITE:
+        _, state_epoch, leader_epoch, start_offset = _WRITE.unpack_from(data, position)
+        batches, position = read_batches(data, position + _WRITE.size + (4 if version else 0))
+        values, position = _read_extension(_UPDATE, data, position)
+        record_epoch, generation, replace = values or (UNSET, UNSET, False)
+        update = ShareState(state_epoch, start_offset, record_epoch, UNSET, batches, generation)
+        return Operation(api, key, leader_epoch, update, replace), position
+    if api is READ or api is SUMMARIZE:
+        _, leader_epoch = _READ.unpack_from(data, position)
+        return Operation(api, key, leader_epoch), p.skip_tagged_fields(data, position + _READ.size)
+    state, size = NO_STATE, p.INT32.size
+    if api is INITIALIZE:
+        _, state_epoch, start_offset = _INITIALIZE.unpack_from(data, position)
+        state, size = ShareState(state_epoch, start_offset, UNSET, UNSET, ()), _INITIALIZE.size
+    values, position = _read_extension(_ORDER, data, position + size)
+    return Operation(api, key, state=state, order=Order(*values or NO_ORDER)), position
+
+
+# -- partitions of responses -------------------------------------------------------------------------------------------
+
+
+def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
+    code, message = (result.code, result.message or None) if isinstance(result, KafkaError) else (0, None)
+    row = _RESULT.pack(operation.key.partition, code) + p.encode_compact_nullable_string(message)
+    if operation.api is not READ and operation.api is not SUMMARIZE:
+        return row + _NO_TAGS
+    stored = result if isinstance(result, Stored) else _UNINITIALIZED
+    state = stored.state
+    if operation.api is READ:
+        row += _STATE.pack(state.state_epoch, state.start_offset) + encode_batches(state.batches)
+    else:
+        row += _SUMMARY.pack(state.state_epoch, stored.leader_epoch, state.start_offset)
+        row += p.INT32.pack(state.delivery_complete_count) if version else b""
+    if stored is _UNINITIALIZED:
+        return row + _NO_TAGS
+    return row + _encode_extension(
+        _DETAILS, state.record_epoch, state.generation, state.delivery_complete_count
+    )
+
+
+def _read_result(
+    api: ApiKey, topic_id: UUID, data: p.Buffer, position: int
+) -> tuple[tuple[UUID, int, Result], int]:
+    partition, code = _RESULT.unpack_from(data, position)
+    message, position = p.read_compact_nullable_string(data, position + _RESULT.size)
+    state_epoch = leader_epoch = start_offset = UNSET
+    batches = NO_STATE.batches
+    if api is READ:
+        state_epoch, start_offset = _STATE.unpack_from(data, position)
+        batches, position = read_batches(data, position + _STATE.size)
+    elif api is SUMMARIZE:
+        state_epoch, leader_epoch, start_offset = _SUMMARY.unpack_from(data, position)
+        position += _SUMMARY.size + p.INT32.size
+    values, position = _read_extension(_DETAILS, data, position)
+    result: Result = None
+    if code:
+        result = KafkaError(_ERRORS.get(code, ErrorCode.UNKNOWN_SERVER_ERROR), message or "")
+    elif values is not None:
+        record_epoch, generation, complete_count = values
+        state = ShareState(state_epoch, start_offset, record_epoch, complete_count, batches, generation)
+        result = Stored(state, leader_epoch)
+    return (topic_id, partition, result), position

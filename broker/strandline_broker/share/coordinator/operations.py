@@ -1,0 +1,223 @@
+"""The operations on a share partition's stored state, as pure functions from one state to the next.
+
+A request may arrive twice, or long after its sender has given up. Each kind of request has a rule that makes this harmless:
+
+    merge                 takes the maximum of every value, so the order of merges does not matter
+    merge, replace        need the current generation, and a leader epoch that is not below the stored one
+    replace               is accepted only as the first write of its leader epoch
+    initialize, delete    take effect in the order in which the group coordinator issued them (`Order`)
+
+Source: Apache Kafka 4.2, `ShareCoordinatorShard`, `PersisterStateBatchCombiner`.
+"""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_broker.share.state import (
+    UNSET,
+    DeliveryState,
+    SharePartitionKey,
+    ShareState,
+    ShareSummary,
+    StateBatch,
+)
+from strandline_broker.wire.apis import ApiKey
+
+INITIALIZE: Final = ApiKey.INITIALIZE_SHARE_GROUP_STATE
+READ: Final = ApiKey.READ_SHARE_GROUP_STATE
+WRITE: Final = ApiKey.WRITE_SHARE_GROUP_STATE
+DELETE: Final = ApiKey.DELETE_SHARE_GROUP_STATE
+SUMMARIZE: Final = ApiKey.READ_SHARE_GROUP_STATE_SUMMARY
+
+MAX_BATCHES: Final = 30_000
+"""State batches of one share partition. Its record must fit into a record batch."""
+_MAX_INT32: Final = (1 << 31) - 1
+_MAX_DELIVERY_COUNT: Final = (1 << 15) - 1
+_STORED_STATES: Final = frozenset(DeliveryState) - {DeliveryState.ACQUIRED}
+
+
+class Order(NamedTuple):
+    """The position of a request among those of a group's coordinators. It keeps rising when the group is recreated.
+
+    It consists of the leader epoch and the log end offset of the group's partition of `__consumer_offsets`, and a counter.
+    """
+
+    leader_epoch: int
+    end_offset: int
+    sequence: int
+
+
+NO_ORDER: Final = Order(UNSET, UNSET, UNSET)
+NO_STATE: Final = ShareState(UNSET, UNSET, UNSET, UNSET, ())
+
+
+class Operation(NamedTuple):
+    """One partition of a request. `state` is the update of a write, or the state epoch and start offset to initialize."""
+
+    api: ApiKey
+    key: SharePartitionKey
+    leader_epoch: int = UNSET
+    state: ShareState = NO_STATE
+    replace: bool = False
+    order: Order = NO_ORDER
+
+
+class Stored(NamedTuple):
+    """Everything that is stored for a share partition.
+
+    `leader_epoch` is the highest epoch that has read or written the state, and `writer_epoch` is the highest that has
+    written this generation. `order` belongs to the last initialization.
+    """
+
+    state: ShareState
+    leader_epoch: int = UNSET
+    writer_epoch: int = UNSET
+    order: Order = NO_ORDER
+
+
+def result_of(operation: Operation, stored: Stored | None) -> ShareState | ShareSummary | None:
+    """Return what a `ShareStateStore` returns for an operation that left this state."""
+    if stored is None or operation.api not in (READ, SUMMARIZE):
+        return None
+    state = stored.state
+    if operation.api is READ:
+        return state
+    return ShareSummary(
+        state.state_epoch,
+        stored.leader_epoch,
+        state.start_offset,
+        state.delivery_complete_count,
+        state.generation,
+    )
+
+
+def empty_state(state_epoch: int, start_offset: int, record_epoch: int, rng: random.Random) -> ShareState:
+    """Return the state of a new generation, in which no record has been delivered."""
+    complete_count = UNSET if start_offset == UNSET else 0
+    return ShareState(state_epoch, start_offset, record_epoch, complete_count, (), rng.getrandbits(63))
+
+
+def initialize(stored: Stored | None, operation: Operation, rng: random.Random) -> Stored:
+    """Return the state after an initialization. Raises KafkaError."""
+    state_epoch, start_offset = operation.state.state_epoch, operation.state.start_offset
+    order = operation.order
+    if start_offset < UNSET:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset is negative")
+    if stored is None:
+        return Stored(empty_state(state_epoch, start_offset, UNSET, rng), order=order)
+    if order == NO_ORDER:
+        _check_state_epoch(stored, state_epoch)
+        order = stored.order
+    elif order == stored.order or (order < stored.order and start_offset == UNSET):
+        return stored
+    else:
+        check_order(order, stored.order)
+    if start_offset == UNSET:
+        return stored._replace(state=stored.state._replace(state_epoch=state_epoch), order=order)
+    return Stored(empty_state(state_epoch, start_offset, UNSET, rng), stored.leader_epoch, UNSET, order)
+
+
+def check_order(order: Order, latest: Order) -> None:
+    """Raise KafkaError(FENCED_STATE_EPOCH) if the group coordinator issued a request before the one at `latest`."""
+    if NO_ORDER < order < latest:
+        raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "a later request has changed the share partition")
+
+
+def read(stored: Stored | None, leader_epoch: int) -> Stored:
+    """Return the state after a read, which fences earlier leader epochs. Raises KafkaError."""
+    stored = _check_leader(stored, leader_epoch)
+    return stored._replace(leader_epoch=leader_epoch) if leader_epoch > stored.leader_epoch else stored
+
+
+def write(stored: Stored | None, operation: Operation) -> Stored:
+    """Return the state after a write. Raises KafkaError."""
+    leader_epoch, update = operation.leader_epoch, operation.state
+    old, highest_epoch, writer_epoch, order = stored = _check_leader(stored, leader_epoch)
+    if update.generation == UNSET:
+        _check_state_epoch(stored, update.state_epoch)
+    elif update.generation != old.generation:
+        raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "the share partition was initialized again")
+    _check_update(update)
+    if not operation.replace:
+        start_offset = max(old.start_offset, update.start_offset)
+        record_epoch = max(old.record_epoch, update.record_epoch)
+        batches = combine((*old.batches, *update.batches), start_offset)
+    elif leader_epoch > writer_epoch:
+        start_offset, record_epoch = update.start_offset, update.record_epoch
+        batches = combine(update.batches, start_offset)
+    else:
+        raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "this leader epoch has already written the state")
+    if len(batches) > MAX_BATCHES:
+        raise LimitReached(
+            "share_state_batches",
+            ErrorCode.MESSAGE_TOO_LARGE,
+            f"a share partition has more than {MAX_BATCHES} ranges of records in different states",
+        )
+    complete_count = UNSET if start_offset == UNSET else _count_complete(batches)
+    state = ShareState(old.state_epoch, start_offset, record_epoch, complete_count, batches, old.generation)
+    return Stored(state, max(highest_epoch, leader_epoch), max(writer_epoch, leader_epoch), order)
+
+
+def _check_leader(stored: Stored | None, leader_epoch: int) -> Stored:
+    if stored is None:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the share partition is not initialized")
+    if UNSET != leader_epoch < stored.leader_epoch:
+        raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {stored.leader_epoch} has begun")
+    return stored
+
+
+def _check_state_epoch(stored: Stored, state_epoch: int) -> None:
+    if UNSET != state_epoch < stored.state.state_epoch:
+        raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, f"the state epoch is {stored.state.state_epoch}")
+
+
+def _check_update(update: ShareState) -> None:
+    if update.start_offset < UNSET or update.record_epoch < UNSET:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset or the record epoch is negative")
+    previous = -1
+    for first, last, state, count in sorted(update.batches):
+        if not (previous < first <= last and state in _STORED_STATES and 0 <= count <= _MAX_DELIVERY_COUNT):
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, f"the state batch {first}-{last} is invalid or overlaps another"
+            )
+        previous = last
+
+
+def _count_complete(batches: Sequence[StateBatch]) -> int:
+    return min(sum([last - first + 1 for first, last, state, _ in batches if state]), _MAX_INT32)
+
+
+def combine(batches: Iterable[StateBatch], start_offset: int) -> tuple[StateBatch, ...]:
+    """Return the fewest sorted, disjoint batches that describe the offsets from `start_offset` on.
+
+    Where batches overlap, an offset gets the highest state and the highest delivery count. Unlike in Kafka, a higher
+    delivery count does not reopen a record that was acknowledged or archived.
+    """
+    heap = sorted([batch for batch in batches if batch.last_offset >= start_offset])
+    combined: list[StateBatch] = []
+    while heap:
+        first, last, state, count = heapq.heappop(heap)
+        first = max(first, start_offset)
+        if not state and not count:
+            continue  # the default of every offset
+        if combined and combined[-1].last_offset >= first:
+            # Split the overlapping batches into the part before, the common part, and the part after.
+            other = combined.pop()
+            if other.first_offset < first:
+                combined.append(other._replace(last_offset=first - 1))
+            if other.last_offset > last:
+                heapq.heappush(heap, other._replace(first_offset=last + 1))
+            elif last > other.last_offset:
+                heapq.heappush(heap, StateBatch(other.last_offset + 1, last, state, count))
+                last = other.last_offset
+            state, count = max(state, other.state), max(count, other.delivery_count)
+        if combined and combined[-1][1:] == (first - 1, state, count):
+            first = combined.pop().first_offset
+        combined.append(StateBatch(first, last, state, count))
+    return tuple(combined)

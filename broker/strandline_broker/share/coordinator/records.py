@@ -1,0 +1,105 @@
+"""Encodes and decodes `__share_group_state` records in Kafka's format, so that Kafka's formatters can read them.
+
+Every record is a ShareSnapshot with the whole state, or its tombstone. The topic can therefore be compacted, which Kafka's
+ShareUpdate records rule out. Tagged field 10000 holds what Kafka does not store (docs/formats.md).
+
+Source: Apache Kafka 4.2, `ShareSnapshotKey.json`, `ShareSnapshotValue.json`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+from uuid import UUID
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.share.coordinator.operations import NO_ORDER, Order, Stored
+from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
+from strandline_broker.wire import primitives as p
+
+EXTENSION_TAG: Final = 10_000
+_SNAPSHOT: Final = p.INT16.pack(0)
+# topic id, partition
+_KEY_TAIL = struct.Struct(">16si")
+# version, snapshot epoch, state epoch, leader epoch, start offset, create timestamp, write timestamp
+_HEAD = struct.Struct(">hiiiqqq")
+# first offset, last offset, state, delivery count, no tagged fields
+_BATCH = struct.Struct(">qqbhx")
+# record epoch, generation, writer epoch, order
+_EXTENSION = struct.Struct(">iqiiqq")
+_COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
+_EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG) + p.encode_uvarint(_EXTENSION.size)
+_STATES: Final = {int(state): state for state in DeliveryState}
+
+
+def encode_key(key: SharePartitionKey) -> bytes:
+    """Encode a ShareSnapshotKey."""
+    return _SNAPSHOT + p.encode_string(key.group_id) + _KEY_TAIL.pack(key.topic_id.bytes, key.partition)
+
+
+def decode_key(data: bytes) -> SharePartitionKey | None:
+    """Decode a key, or return None for another type of record. Raises DecodeError."""
+    if data[:2] != _SNAPSHOT:
+        return None
+    try:
+        group_id, position = p.read_string(data, 2)
+        topic_id, partition = _KEY_TAIL.unpack_from(data, position)
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed ShareSnapshotKey: {error}") from error
+    return SharePartitionKey(group_id, UUID(bytes=topic_id), partition)
+
+
+def encode_value(stored: Stored, now_ms: int) -> bytes:
+    """Encode a ShareSnapshotValue. The snapshot epoch is always 0, because no ShareUpdate refers to it."""
+    state = stored.state
+    return b"".join(
+        (
+            _HEAD.pack(0, 0, state.state_epoch, stored.leader_epoch, state.start_offset, now_ms, now_ms),
+            encode_batches(state.batches),
+            _COUNT_HEAD,
+            p.INT32.pack(state.delivery_complete_count),
+            _EXTENSION_HEAD,
+            _EXTENSION.pack(state.record_epoch, state.generation, stored.writer_epoch, *stored.order),
+        )
+    )
+
+
+def decode_value(data: bytes) -> Stored:
+    """Decode a ShareSnapshotValue. Raises DecodeError."""
+    try:
+        version, _, state_epoch, leader_epoch, start_offset, _, _ = _HEAD.unpack_from(data)
+        if version:
+            raise DecodeError(f"ShareSnapshotValue has the unknown version {version}")
+        batches, position = read_batches(data, _HEAD.size)
+        tags, _ = p.read_tagged_fields(data, position)
+        complete_count = p.INT32.unpack(tags[0])[0] if 0 in tags else UNSET
+        record_epoch, generation, writer_epoch, *order = (
+            _EXTENSION.unpack_from(tags[EXTENSION_TAG])
+            if EXTENSION_TAG in tags
+            else (UNSET, UNSET, UNSET, *NO_ORDER)
+        )
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed ShareSnapshotValue: {error}") from error
+    state = ShareState(state_epoch, start_offset, record_epoch, complete_count, batches, generation)
+    return Stored(state, leader_epoch, writer_epoch, Order(*order))
+
+
+def encode_batches(batches: Sequence[StateBatch]) -> bytes:
+    """Encode an array of state batches, as in records, requests and responses."""
+    return p.encode_uvarint(len(batches) + 1) + b"".join([_BATCH.pack(*batch) for batch in batches])
+
+
+def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...], int]:
+    """Read an array of state batches. Raises DecodeError or one of `primitives.MALFORMED`."""
+    length, position = p.read_compact_length(data, position)
+    batches = []
+    for _ in range(length):
+        first, last, state, count = _BATCH.unpack_from(data, position)
+        if state not in _STATES:
+            raise DecodeError(f"unknown delivery state {state}")
+        batches.append(StateBatch(first, last, _STATES[state], count))
+        position += _BATCH.size
+        if data[position - 1]:
+            position = p.skip_tagged_fields(data, position - 1)
+    return tuple(batches), position

@@ -1,0 +1,239 @@
+"""The state machine of one `__share_group_state` partition, with every share partition that hashes to it.
+
+The operations that arrive together become one record batch. **Every response waits for the commit of such a batch**, even
+that of a read or a rejection. A response therefore never reflects uncommitted state, and a deposed coordinator cannot send
+one. If the operations changed nothing, the batch repeats one current record.
+
+Uncommitted changes are kept apart from the committed state, so a failed append is undone by dropping its changes.
+
+Source: Apache Kafka 4.2, `ShareCoordinatorShard`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_broker.machine import Body, Effects, Ticket
+from strandline_broker.share.coordinator import operations, records
+from strandline_broker.share.coordinator.operations import (
+    DELETE,
+    INITIALIZE,
+    NO_ORDER,
+    READ,
+    WRITE,
+    Operation,
+    Order,
+    Stored,
+)
+from strandline_broker.share.state import SharePartitionKey
+
+Call: TypeAlias = tuple[Operation, Ticket]
+"""An operation and the ticket for its result. The body has "stored" (a `Stored` or None) or "error" (a KafkaError)."""
+
+MAX_STATE_BYTES: Final = 256 << 20
+"""Estimated memory of all shards of a broker. New share partitions get only half, so that existing ones can still grow."""
+_PARTITION_BYTES: Final = 700
+_BATCH_BYTES: Final = 140
+_APPEND_BYTES: Final = 1 << 20
+"""An append ends when its states reach this estimated memory. Their records are several times smaller."""
+_REMEMBERED_DELETIONS: Final = 1_000
+
+
+@dataclass(slots=True)
+class Environment:
+    """What all shards of a broker share. `used_bytes` is the estimated memory of their states."""
+
+    rng: random.Random
+    purged_ids: Collection[UUID] = ()
+    used_bytes: int = 0
+
+
+@dataclass(slots=True, eq=False)
+class _Append:
+    """An uncommitted batch: the states that it writes, with None for a deletion, and the responses that wait for it."""
+
+    changes: dict[SharePartitionKey, Stored | None] = field(default_factory=dict)
+    responses: list[tuple[Ticket, Body]] = field(default_factory=list)
+
+
+class ShareShard:
+    """Share partitions of one `__share_group_state` partition."""
+
+    def __init__(self, environment: Environment) -> None:
+        self._environment = environment
+        self._committed: dict[SharePartitionKey, Stored] = {}
+        self._appends: deque[_Append] = deque()
+        # The last append that writes each key.
+        self._pending: dict[SharePartitionKey, _Append] = {}
+        # The orders of recent deletions, oldest first. They keep a late initialization from recreating the state.
+        self._deletions: dict[SharePartitionKey, Order] = {}
+        self.size_bytes = 0
+        """The estimated memory of the committed state."""
+        self.offset_changes = 0
+        """Rises whenever a committed start offset changes."""
+
+    @property
+    def committed(self) -> Mapping[SharePartitionKey, Stored]:
+        """The committed state."""
+        return self._committed
+
+    # -- requests ------------------------------------------------------------------------------------------------------
+
+    def execute(self, calls: deque[Call], now_ms: int) -> Effects:
+        """Take as many calls from a non-empty queue as fit into one record batch, and execute them."""
+        append = _Append()
+        first_key = calls[0][0].key
+        size = 0
+        while calls and size < _APPEND_BYTES:
+            operation, ticket = calls.popleft()
+            key = operation.key
+            old = new = self._latest(key)
+            try:
+                new = self._apply(operation, old)
+                append.responses.append((ticket, {"stored": new}))
+            except KafkaError as error:
+                append.responses.append((ticket, {"error": error.with_traceback(None)}))
+            # An uncommitted state is written again, because this response must hold even if the earlier append fails.
+            if new is not old or key in self._pending:
+                append.changes[key], self._pending[key] = new, append
+                size += _size_of(key, new) or _PARTITION_BYTES + 4 * len(key.group_id)
+        if not append.changes:
+            append.changes[first_key], self._pending[first_key] = self._latest(first_key), append
+        self._appends.append(append)
+        encoded = [
+            (records.encode_key(key), None if stored is None else records.encode_value(stored, now_ms))
+            for key, stored in append.changes.items()
+        ]
+        return Effects(records=encoded, committed=append.responses, token=append)
+
+    def _latest(self, key: SharePartitionKey) -> Stored | None:
+        append = self._pending.get(key)
+        return self._committed.get(key) if append is None else append.changes[key]
+
+    def _apply(self, operation: Operation, old: Stored | None) -> Stored | None:
+        api = operation.api
+        if api is WRITE:
+            new = operations.write(old, operation)
+            if old is not None and len(new.state.batches) > len(old.state.batches):
+                self._check_memory(MAX_STATE_BYTES)
+            return new
+        if api is READ:
+            return operations.read(old, operation.leader_epoch)
+        if api is INITIALIZE:
+            return self._initialize(operation, old)
+        if api is DELETE:
+            self._note_deletion(operation, old)
+            return None
+        return old
+
+    def _initialize(self, operation: Operation, old: Stored | None) -> Stored:
+        if operation.key.topic_id in self._environment.purged_ids:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the topic was deleted")
+        if old is None:
+            operations.check_order(operation.order, self._deletions.get(operation.key, NO_ORDER))
+            self._check_memory(MAX_STATE_BYTES // 2)
+        return operations.initialize(old, operation, self._environment.rng)
+
+    def _note_deletion(self, operation: Operation, old: Stored | None) -> None:
+        if old is not None:
+            operations.check_order(operation.order, old.order)
+        if operation.order > self._deletions.get(operation.key, NO_ORDER):
+            self._deletions[operation.key] = operation.order
+            if len(self._deletions) > _REMEMBERED_DELETIONS:
+                del self._deletions[next(iter(self._deletions))]
+
+    def _check_memory(self, limit: int) -> None:
+        if self._environment.used_bytes >= limit:
+            raise LimitReached(
+                "share_state",
+                ErrorCode.POLICY_VIOLATION,
+                f"share partitions use {limit} bytes, the limit for one broker: delete unused share groups",
+            )
+
+    def purged_keys(self) -> list[SharePartitionKey]:
+        """Return the share partitions of purged topics that still have a state."""
+        purged = self._environment.purged_ids
+        keys = (*self._committed, *self._pending) if purged else ()
+        return [key for key in keys if key.topic_id in purged and self._latest(key) is not None]
+
+    # -- appends -------------------------------------------------------------------------------------------------------
+
+    def append_committed(self, token: object, now_ms: int) -> Effects:
+        """See `machine.StateMachine`."""
+        append = self._appends.popleft()
+        assert append is token, "appends commit in order"
+        for key, stored in append.changes.items():
+            self._store(key, stored)
+            if self._pending[key] is append:
+                del self._pending[key]
+        return Effects()
+
+    def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
+        """See `machine.StateMachine`. A later append may include the changes, so their outcome is reported as unknown."""
+        assert isinstance(token, _Append)
+        self._appends.remove(token)
+        self._pending = {key: append for append in self._appends for key in append.changes}
+        failure = {"error": KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"cannot append: {error.name}")}
+        return Effects(replies=[(ticket, failure) for ticket, _ in token.responses])
+
+    def _store(self, key: SharePartitionKey, stored: Stored | None) -> None:
+        old = self._committed.get(key)
+        if stored is None:
+            self._committed.pop(key, None)
+        else:
+            self._committed[key] = stored
+        growth = _size_of(key, stored) - _size_of(key, old)
+        self.size_bytes += growth
+        self._environment.used_bytes += growth
+        if (old and old.state.start_offset) != (stored and stored.state.start_offset):
+            self.offset_changes += 1
+
+    # -- loading -------------------------------------------------------------------------------------------------------
+
+    def replay(
+        self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
+    ) -> None:
+        """See `machine.Replayed`."""
+        decoded = records.decode_key(key)
+        if decoded is not None:
+            self._store(decoded, None if value is None else records.decode_value(value))
+
+    def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
+        """See `machine.Replayed`. The topic has no transactions."""
+
+    def missing_records(
+        self, start_offsets: Iterable[tuple[SharePartitionKey, int, int]], now_ms: int
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield a record for each (key, start offset, record epoch) from the bucket whose key has no state."""
+        for key, start_offset, record_epoch in start_offsets:
+            if key not in self._committed:
+                state = operations.empty_state(0, start_offset, record_epoch, self._environment.rng)
+                yield records.encode_key(key), records.encode_value(Stored(state), now_ms)
+
+    def loaded(self, now_ms: int) -> Effects:
+        """See `machine.StateMachine`."""
+        return Effects()
+
+    def on_timer(self, key: Any, now_ms: int) -> Effects:
+        """See `machine.StateMachine`. The shard sets no timers."""
+        return Effects()
+
+    def unload(self) -> Sequence[Ticket]:
+        """See `machine.StateMachine`."""
+        tickets = [ticket for append in self._appends for ticket, _ in append.responses]
+        self._committed, self._pending = {}, {}
+        self._appends.clear()
+        return tickets
+
+
+def _size_of(key: SharePartitionKey, stored: Stored | None) -> int:
+    if stored is None:
+        return 0
+    return _PARTITION_BYTES + 4 * len(key.group_id) + _BATCH_BYTES * len(stored.state.batches)
