@@ -71,6 +71,8 @@ class Case(NamedTuple):
     version: int = -1
     silent: bool = False
     """Who lacks the rights gets an empty answer, no error."""
+    by_topic_id: bool = False
+    """The API has no topic names, so `test_share_fetch` checks the permission on topics."""
 
     def ask(self, topic: str) -> tuple[ApiKey, int, Body]:
         version = self.version if self.version >= 0 else BY_KEY[self.key].max_version
@@ -130,6 +132,12 @@ JOIN = {
 }
 TRANSACTION = {"transactional_id": "tx", "producer_id": 1, "producer_epoch": 0}
 PRODUCER = {"transaction_timeout": SECOND, "producer_id": -1, "producer_epoch": -1}
+SHARE_REQUEST = {"group_id": GROUP, "member_id": "m", "share_session_epoch": 0, "topics": []}
+SHARE_FETCH = {
+    **SHARE_REQUEST,
+    **dict.fromkeys(("max_wait", "min_bytes", "max_records", "batch_size"), 0),
+    "forgotten_topics_data": [],
+}
 CASES = [
     Case(ApiKey.PRODUCE, lambda t: produce(t, {0: batch(b"x")}), version=12),
     Case(ApiKey.FETCH, lambda t: fetch(t, {0: 0}), version=12),
@@ -182,6 +190,8 @@ CASES = [
         lambda _: {"key_type": 1, "coordinator_keys": ["tx"]},
         (DESCRIBE_TRANSACTIONAL_ID,),
     ),
+    Case(ApiKey.SHARE_FETCH, lambda _: SHARE_FETCH, by_topic_id=True),
+    Case(ApiKey.SHARE_ACKNOWLEDGE, lambda _: SHARE_REQUEST, by_topic_id=True),
     Case(ApiKey.JOIN_GROUP, lambda _: JOIN),
     Case(ApiKey.HEARTBEAT, lambda _: {**MEMBER, "generation_id": 1}),
     Case(ApiKey.LEAVE_GROUP, lambda _: {"group_id": GROUP, "members": []}),
@@ -516,7 +526,7 @@ def test_the_documented_permissions_are_necessary_and_sufficient(tmp_path: Path)
                 answer = await ask(client, case, ABSENT)
                 if left_out is None or case.silent:
                     assert not refusals(answer), f"{case.key.name} with {case.rights}: {answer}"
-                else:
+                elif not (case.by_topic_id and left_out.resource_type is ResourceType.TOPIC):
                     assert refusals(answer), f"{case.key.name} without {left_out}: {answer}"
                 await client.close()
 

@@ -3,7 +3,7 @@
 An API without a handler in the table is not advertised. A request that the registry does not accept never reaches a
 handler, and neither does an unauthenticated request on a SASL listener (`api.sasl`). There are three kinds of handlers:
 
-- *Hot* handlers (Produce, Fetch) have their own optimized code path.
+- *Hot* handlers (Produce, Fetch, ShareFetch, ShareAcknowledge) have their own optimized code path.
 - *Frame* handlers (ApiVersions, Metadata, SASL) are objects that decode raw frames and respond from cached bytes where
   possible.
 - *Cold* handlers are modules with a function `handle(broker, request)`, which returns a mapping, a coroutine or a ticket
@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from strandline_broker.api.handlers.produce import ProduceHandler
     from strandline_broker.api.held_requests import HeldRequests, PartitionName
     from strandline_broker.api.sasl import SaslGate
+    from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.apis import RequestHeader
@@ -69,8 +70,11 @@ logger = logging.getLogger(__name__)
 
 ColdResult: TypeAlias = "Mapping[str, Any] | Awaitable[Mapping[str, Any]] | Pending"
 ColdHandler = Callable[["BrokerApi", "Request"], ColdResult]
+_ShareHandler: TypeAlias = (
+    "Callable[[ShareDelivery, Connection, RequestHeader, memoryview], Response | Pending]"
+)
 
-HOT = (ApiKey.PRODUCE, ApiKey.FETCH)
+HOT = (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE)
 FRAME = (ApiKey.API_VERSIONS, ApiKey.METADATA, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 LAZY_FRAME: Mapping[ApiKey, str] = {
     ApiKey.INITIALIZE_SHARE_GROUP_STATE: "initialize_share_group_state",
@@ -133,6 +137,8 @@ IMPLEMENTED: tuple[ApiKey, ...] = (*HOT, *FRAME, *LAZY_FRAME, *COLD)
 REQUIRED_PERMISSIONS: Mapping[ApiKey, tuple[tuple[AccessRequirement, ...], ...]] = {
     ApiKey.PRODUCE: ((WRITE_TOPIC,),),
     ApiKey.FETCH: ((READ_TOPIC,),),
+    ApiKey.SHARE_FETCH: ((READ_GROUP,), (READ_TOPIC,)),
+    ApiKey.SHARE_ACKNOWLEDGE: ((READ_GROUP,), (READ_TOPIC,)),
     ApiKey.API_VERSIONS: (),
     ApiKey.METADATA: ((DESCRIBE_TOPIC,),),
     ApiKey.SASL_HANDSHAKE: (),
@@ -196,6 +202,7 @@ MAX_WAITING_BYTES = 16 << 20
 _SMALL_REQUEST = 4 << 10
 _PRODUCE = int(ApiKey.PRODUCE)
 _FETCH = int(ApiKey.FETCH)
+_SHARE = (int(ApiKey.SHARE_FETCH), int(ApiKey.SHARE_ACKNOWLEDGE))
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _COLD_TIMEOUT_S = 5.0
 """Time that a request without a timeout field waits for this broker to become the leader."""
@@ -255,14 +262,19 @@ class Dispatcher:
         produce: ProduceHandler,
         fetch: FetchHandler,
         held: HeldRequests,
+        open_share: Callable[[], ShareDelivery],
         *,
         max_waiting: int = 10_000,
     ) -> None:
+        """`open_share` is called for the first request of a share consumer."""
         self._broker = broker
         self._accepts = broker.registry.accepts
         self._produce = produce
         self._fetch = fetch
         self._held = held
+        self._open_share = open_share
+        self._share: ShareDelivery | None = None
+        self._share_handlers: dict[int, _ShareHandler] = {}
         self._frame_handlers = frame_handlers(broker)
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
@@ -298,6 +310,8 @@ class Dispatcher:
             return self._produce.handle(connection, header, frame)
         if api_key == _FETCH:
             return self._fetch.handle(connection, header, frame)
+        if api_key in _SHARE:
+            return self._handle_share(connection, header, frame)
         key = ApiKey(api_key)
         frame_handler = self._frame_handlers.get(key)
         if frame_handler is None and key in LAZY_FRAME:
@@ -306,6 +320,19 @@ class Dispatcher:
         if frame_handler is not None:
             return frame_handler.handle(connection, header, frame)
         return self._cold(key, connection, header, frame)
+
+    def _handle_share(
+        self, connection: Connection, header: RequestHeader, frame: memoryview
+    ) -> Response | Pending:
+        if self._share is None:
+            from strandline_broker.api.handlers import share_acknowledge, share_fetch
+
+            self._share = self._open_share()
+            self._share_handlers = {
+                ApiKey.SHARE_FETCH: share_fetch.handle,
+                ApiKey.SHARE_ACKNOWLEDGE: share_acknowledge.handle,
+            }
+        return self._share_handlers[header.api_key](self._share, connection, header, frame)
 
     def _handle_timed(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
         """Handle a request and measure its time. A burst whose only request is held ends without `end_of_burst`."""
@@ -343,6 +370,8 @@ class Dispatcher:
         self._held_connections.pop(connection, None)
         self._fetch.connection_lost(connection)
         self._held.connection_lost(connection)
+        if self._share is not None:
+            self._share.connection_lost(connection)
         if connection.context is not None:
             connection.context.closed()
 
@@ -350,6 +379,8 @@ class Dispatcher:
         """Cancel the handlers that are still waiting. Their clients see the connection close."""
         for handler in self._frame_handlers.values():
             handler.close()
+        if self._share is not None:
+            self._share.close()
         await self._fetch.close()
         for task in self._waiting:
             task.cancel()

@@ -32,6 +32,7 @@ from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteErr
 from strandline_broker.wire.batch import iter_batches
 
 if TYPE_CHECKING:
+    from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.seams.clock import Clock
@@ -61,7 +62,7 @@ class RemoteWaiter(Protocol):
 class RemoteRead:
     """One read from the bucket. When it has finished, either `data` or `error` is set.
 
-    `aborted` lists the (producer id, first offset) of each aborted transaction that overlaps `data`.
+    `aborted` lists the aborted transactions that overlap `data`.
     """
 
     __slots__ = ("aborted", "data", "ended_at", "error", "key", "started", "task", "waiters")
@@ -70,7 +71,7 @@ class RemoteRead:
         self.key = key
         self.started = False
         self.data: bytes | memoryview | None = None
-        self.aborted: list[tuple[int, int]] = []
+        self.aborted: list[AbortedTransaction] = []
         self.error: KafkaError | None = None
         self.ended_at = 0.0
         self.task: asyncio.Task[None] | None = None
@@ -180,9 +181,7 @@ class RemoteReads:
             read.data = data
             if aborted:
                 end = max(header.next_offset for _, header in iter_batches(data))
-                read.aborted = [
-                    (txn.producer_id, txn.first_offset) for txn in aborted if txn.first_offset < end
-                ]
+                read.aborted = [txn for txn in aborted if txn.first_offset < end]
         self._open.pop(read.key, None)
         self._cache(read)
         for waiter in list(read.waiters):

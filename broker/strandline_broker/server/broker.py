@@ -82,6 +82,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.context import LogDir, TransactionGate
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
+    from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.cluster.lease_keeper import LeaseThread
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.config.broker import BrokerConfig
@@ -178,6 +179,8 @@ class Broker:
         self.tiering: Tiering | None = None
         self.keeper: BucketKeeper | None = None
         self.cleaning: CleaningService | None = None
+        self.share_delivery: ShareDelivery | None = None
+        """None until a share consumer has sent a request to this broker."""
         self.ready = False
 
     def _connect_log_threads(self) -> None:
@@ -391,8 +394,20 @@ class Broker:
         )
         self.replicas.on_roles = self._roles_changed
         self.replicas.on_recovered = self.replication.keeper.wake
-        self._dispatcher = Dispatcher(self, self.handlers.produce, self.handlers.fetch, self.handlers.held)
+        handlers = self.handlers
+        self._dispatcher = Dispatcher(
+            self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
+        )
         self.server = Server(self._network, self._dispatcher, config.net_limits())
+
+    def open_share_delivery(self) -> ShareDelivery:
+        """Return the handler of share consumers. Its code is loaded on first use."""
+        if self.share_delivery is None:
+            from strandline_broker.api.share_delivery.service import ShareDelivery
+
+            remote_reads = self.handlers.fetch.remote_reads
+            self.share_delivery = ShareDelivery(self, self.config, self.replicas, remote_reads)
+        return self.share_delivery
 
     async def _listen(self) -> None:
         self._endpoints = await Endpoints.open(
@@ -610,6 +625,8 @@ class Broker:
         self.coordinators.reconcile()
         self.replication.roles_changed(keys)
         self.handlers.held.roles_changed()
+        if self.share_delivery is not None:
+            self.share_delivery.partitions.roles_changed()
         if self.tiering is not None:
             self.tiering.roles_changed(self.replicas, keys)
 

@@ -319,12 +319,17 @@ def _encode_rejection(version: int, rejection: Rejection) -> bytes:
 
 def encode_node_endpoints(node_endpoints: Sequence[NodeEndpoint]) -> bytes:
     """Encode a block of tagged fields with the brokers that a response names as leaders (KIP-951; tag 0)."""
+    field = encode_endpoint_array(node_endpoints)
+    return b"\x01\x00" + encode_uvarint(len(field)) + field
+
+
+def encode_endpoint_array(node_endpoints: Sequence[NodeEndpoint]) -> bytes:
+    """Encode a compact array of broker addresses."""
     parts = [encode_uvarint(len(node_endpoints) + 1)]
     for node_id, host, port, rack in node_endpoints:
         parts += (_pack_int32(node_id), encode_compact_string(host), _pack_int32(port))
         parts += (encode_compact_nullable_string(rack), b"\x00")
-    field = b"".join(parts)
-    return b"\x01\x00" + encode_uvarint(len(field)) + field
+    return b"".join(parts)
 
 
 def _encode_key(version: int, key: TopicKey) -> bytes:

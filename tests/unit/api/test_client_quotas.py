@@ -178,7 +178,9 @@ def test_time_counts_for_whose_requests_take_it_and_not_while_they_are_held() ->
 
             fake.quotas = cast("Any", SimpleNamespace(on_request=True, record_request_time=worked))
             produce = SimpleNamespace(handle=work, end_of_burst=lambda: fake.clock.advance(0.5))
-            dispatcher = Dispatcher(fake, cast("Any", produce), cast("Any", None), cast("Any", None))
+            dispatcher = Dispatcher(
+                fake, cast("Any", produce), cast("Any", None), cast("Any", None), cast("Any", None)
+            )
             frame = memoryview(bytes((0, ApiKey.PRODUCE, 0, 9, 0, 0, 0, 1, 255, 255, 0)))
             one, other = (
                 cast("Any", SimpleNamespace(name=name, takes_s=takes_s, context=None, client_id="c"))

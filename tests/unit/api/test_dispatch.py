@@ -51,7 +51,9 @@ def test_admin_requests_over_the_memory_limit_wait(monkeypatch: pytest.MonkeyPat
         async with broker() as fake:
             held = SimpleNamespace(hold=lambda *request: False, connection_lost=lambda connection: None)
             nothing = SimpleNamespace(end_of_burst=None, connection_lost=lambda connection: None)
-            dispatcher = Dispatcher(fake, cast("Any", nothing), cast("Any", nothing), cast("Any", held))
+            dispatcher = Dispatcher(
+                fake, cast("Any", nothing), cast("Any", nothing), cast("Any", held), cast("Any", None)
+            )
 
             def send(size: int) -> tuple[Any, Connection]:
                 connection = Connection()

@@ -436,7 +436,8 @@ class FetchHandler:
                 partition, target, request, reads, None if is_first else left, final=final
             )
             if read is not None and read.data is not None:
-                return read.data, read.aborted if committed else None
+                aborted = [(txn.producer_id, txn.first_offset) for txn in read.aborted]
+                return read.data, aborted if committed else None
         elif left > 0:
             max_bytes = min(left, target.max_bytes)
             found = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)

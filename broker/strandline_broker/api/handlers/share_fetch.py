@@ -1,0 +1,62 @@
+"""ShareFetch (key 78), versions 1-2.
+
+Differences from Kafka: the response contains no transaction markers and no aborted batches, so the client reports no gaps
+for them. While the share coordinator is unavailable, a partition gets the retriable OFFSET_NOT_AVAILABLE, and a fetch may
+wait five seconds for the coordinator regardless of its maximum wait. Records that would exceed the client's quota stay
+available; Kafka locks them and omits them from the response. See also ShareAcknowledge.
+
+Version notes: v2 acquire mode (KIP-1206) and renewals (KIP-1222).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline_broker.api.share_delivery.operation import RECORD_LIMIT_MODE, ShareOperation
+from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.wire.share import decode_share_fetch, encode_share_fetch_response
+
+if TYPE_CHECKING:
+    from strandline_broker.api.share_delivery.service import ShareDelivery
+    from strandline_broker.api.share_delivery.sessions import ShareSession
+    from strandline_broker.net.buffers import Response
+    from strandline_broker.net.connection import Connection, Pending
+    from strandline_broker.wire.apis import RequestHeader
+    from strandline_broker.wire.share import ShareRequest
+
+
+def handle(
+    service: ShareDelivery, connection: Connection, header: RequestHeader, frame: memoryview
+) -> Response | Pending:
+    """Apply the acknowledgements in the request, and acquire records for the member."""
+    request = decode_share_fetch(frame, header.body_offset, header.api_version)
+    operation = ShareOperation(service, connection, header, request, encode_share_fetch_response)
+    try:
+        session = _session(service, connection, request)
+    except KafkaError as error:
+        return operation.reject(error)
+    return operation.run(session)
+
+
+def _session(service: ShareDelivery, connection: Connection, request: ShareRequest) -> ShareSession:
+    group_id, member_id = service.admit(connection, request)
+    if request.is_renewal and any(
+        (request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)
+    ):
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST,
+            "MaxBytes, MinBytes, MaxRecords and MaxWaitMs must be 0 with IsRenewAck.",
+        )
+    if request.acquire_mode > RECORD_LIMIT_MODE:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown acquire mode {request.acquire_mode}.")
+    if request.session_epoch == INITIAL_EPOCH:
+        if any(request.partitions.values()):
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, "A request that opens a share session cannot acknowledge."
+            )
+        return service.sessions.open(group_id, member_id, connection, request.partitions)
+    session = service.sessions.resume(group_id, member_id, connection, request.session_epoch)
+    if request.session_epoch != FINAL_EPOCH:
+        service.sessions.update(session, request.partitions, request.forgotten)
+    return session

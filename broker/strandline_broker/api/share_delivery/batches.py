@@ -1,0 +1,294 @@
+"""Finds the record batches that a share fetch delivers, in the local log or in the bucket.
+
+The leader must know which offsets it locks, so it reads the header of each batch. It never reads records. Transaction
+markers, empty batches and, with `read_committed`, aborted batches are left out of the response.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+from collections import defaultdict
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import RateLimitedLog
+from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.seams.disk import FileSlice, is_out_of_descriptors
+from strandline_broker.wire.batch import (
+    CONTROL_FLAG,
+    HEADER_SIZE,
+    LOG_OVERHEAD,
+    MAGIC,
+    TRANSACTIONAL_FLAG,
+    iter_batches,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from strandline_broker.api.remote_reads import RemoteRead, RemoteReads, RemoteWaiter
+    from strandline_broker.log.segment import Segment
+    from strandline_broker.log.transactions import AbortedTransaction
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.share.partition import Demand, SharePartition
+    from strandline_broker.wire.fetch import Part
+    from strandline_broker.wire.share import AcquiredRecords
+
+MAX_BATCHES: Final = 20_000
+"""Most batches that one fetch examines in one partition. A read from the bucket has fewer."""
+REMOTE_READ_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 16 << 10
+_SMALL_BATCH_BYTES: Final = 2 << 10
+"""After a batch up to this size, the next read covers many headers. After a larger batch it covers one."""
+_ABORTED_LOOKAHEAD: Final = 10_000
+"""Number of offsets that one lookup of aborted transactions covers."""
+# Base offset, length, magic, attributes, last offset delta, producer id and record count.
+_unpack_header = struct.Struct(">qi4xb4xhi16xq6xi").unpack_from
+
+_Batch = tuple[int, int, int, int, bool]
+"""(base offset, end offset, position, size, whether it has records for consumers)"""
+
+
+class _Aborted:
+    """Tells whether a transactional batch was aborted. `lookup` returns the transactions that overlap two offsets."""
+
+    def __init__(self, lookup: Callable[[int, int], Sequence[AbortedTransaction]], end_offset: int) -> None:
+        self._lookup = lookup
+        self._end_offset = end_offset
+        self._known_until = 0
+        # Each producer's aborted transactions, the oldest last.
+        self._by_producer: dict[int, list[AbortedTransaction]] = {}
+
+    def contains(self, producer_id: int, offset: int) -> bool:
+        """Offsets must not decrease between calls."""
+        if offset >= self._known_until:
+            self._known_until = min(offset + _ABORTED_LOOKAHEAD, self._end_offset)
+            self._by_producer = defaultdict(list)
+            for transaction in reversed(self._lookup(offset, self._known_until)):
+                self._by_producer[transaction.producer_id].append(transaction)
+        own = self._by_producer[producer_id]
+        while own and own[-1].last_offset < offset:
+            own.pop()
+        return bool(own) and own[-1].first_offset <= offset
+
+
+def _scan(
+    read: Callable[[int, int], bytes | memoryview],
+    positions: tuple[int, int],
+    end_offset: int,
+    aborted: _Aborted | None,
+    name: str,
+) -> Iterator[_Batch]:
+    """Yield the batches between two positions that are below `end_offset`. `read` takes a length and a position."""
+    position, end_position = positions
+    chunk: bytes | memoryview = b""
+    chunk_start = chunk_end = position
+    size = _SMALL_BATCH_BYTES + 1
+    while position < end_position:
+        if position + HEADER_SIZE > chunk_end:
+            chunk = read(_CHUNK_BYTES if size <= _SMALL_BATCH_BYTES else HEADER_SIZE, position)
+            chunk_start, chunk_end = position, position + len(chunk)
+            if len(chunk) < HEADER_SIZE:
+                raise CorruptBatch(name, position, "the data ends within a batch header")
+        base, length, magic, flags, delta, producer_id, count = _unpack_header(chunk, position - chunk_start)
+        size = length + LOG_OVERHEAD
+        if magic != MAGIC or delta < 0 or not HEADER_SIZE <= size <= end_position - position:
+            raise CorruptBatch(name, position, f"a batch of {size} bytes with magic {magic}")
+        if base >= end_offset:
+            yield end_offset, end_offset, position, 0, False
+            return
+        is_data = count > 0 and not flags & CONTROL_FLAG
+        if is_data and aborted is not None and flags & TRANSACTIONAL_FLAG:
+            is_data = not aborted.contains(producer_id, base)
+        end = base + delta + 1
+        yield base, end, position, size, is_data
+        if end >= end_offset:
+            return
+        position += size
+
+
+class _Cursor:
+    """A `BatchSource` that collects byte ranges. A read error ends the batches, because earlier ones may be locked."""
+
+    __slots__ = ("_batch", "_batches", "_is_taken", "_may_exceed", "_room_bytes", "error", "is_done", "spans")
+
+    def __init__(self, batches: Iterator[_Batch], room_bytes: int, *, may_exceed: bool) -> None:
+        """With `may_exceed`, the first batch may be larger than `room_bytes` (KIP-74)."""
+        self._batches = islice(batches, MAX_BATCHES)
+        self._room_bytes = room_bytes
+        self._may_exceed = may_exceed
+        self._batch: _Batch = (-1, -1, 0, 0, False)
+        self._is_taken = False
+        self.is_done = False
+        self.error: CorruptBatch | OSError | KafkaError | None = None
+        self.spans: list[list[int]] = []
+        """[start, end] of each byte range to send."""
+
+    def _advance(self) -> bool:
+        try:
+            self._batch = next(self._batches)
+        except StopIteration:
+            self.is_done = True
+        except (CorruptBatch, OSError, KafkaError) as error:
+            self.is_done, self.error = True, error
+        else:
+            self._is_taken = False
+        return not self.is_done
+
+    def seek(self, offset: int) -> int:
+        while True:
+            base, end, _, _, is_data = self._batch
+            if end > offset:
+                if is_data:
+                    return max(base, offset)
+                offset = end
+            if not self._advance():
+                return offset
+
+    def take(self, offset: int, stop: int) -> int:
+        spans = self.spans
+        while True:
+            base, end, position, size, is_data = self._batch
+            if not is_data or not base <= offset < end:
+                return offset
+            if not self._is_taken:
+                if size > self._room_bytes and (spans or not self._may_exceed):
+                    return offset
+                self._is_taken = True
+                self._room_bytes -= size
+                if spans and spans[-1][1] == position:
+                    spans[-1][1] += size
+                else:
+                    spans.append([position, position + size])
+            offset = end
+            if offset >= stop or not self._advance():
+                return offset
+
+    def resume_point(self, acquired: Sequence[AcquiredRecords]) -> tuple[int, int] | None:
+        """Return the offset and position at which the next fetch probably starts, or None if unknown."""
+        base, end, position, size, _ = self._batch
+        offset = acquired[-1][1] + 1 if acquired else -1
+        if offset < 0 or not base <= offset <= end:
+            return None
+        return offset, position + size if offset == end else position
+
+
+class _RemoteSpan(NamedTuple):
+    """The read from the bucket that has the offsets `[first, end)`, and a known position within it."""
+
+    first: int
+    end: int
+    read_at: float
+    resume_offset: int = 0
+    resume_position: int = 0
+
+
+class PartitionReader:
+    """Reads one partition for one share group. `waiter` is woken when a read from the bucket has finished."""
+
+    def __init__(
+        self, partition: Partition, remote_reads: RemoteReads, waiter: RemoteWaiter, log: RateLimitedLog
+    ) -> None:
+        self._partition = partition
+        self._remote_reads = remote_reads
+        self._waiter = waiter
+        self._log = log
+        # One read serves many fetches. Its data stays in the limited cache of `RemoteReads`.
+        self._span: _RemoteSpan | None = None
+
+    def acquire(
+        self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
+    ) -> tuple[list[AcquiredRecords], list[Part]]:
+        """Acquire records from `offset` on, and return them with the batches that contain them. Raises KafkaError."""
+        tier = self._partition.tier
+        try:
+            if tier is not None and tier.holds(offset):
+                return self._acquire_remote(state, offset, demand, room_bytes, committed=committed)
+            return self._acquire_local(state, offset, demand, room_bytes, committed=committed)
+        except CorruptBatch as error:
+            self._log.log(logging.ERROR, "corrupt", f"corrupt batch: {error}")
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
+        except OSError as error:
+            if is_out_of_descriptors(error):
+                return [], []  # other responses hold all descriptors; the client will fetch again
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._partition!r}: {error}") from error
+
+    def _acquire_local(
+        self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
+    ) -> tuple[list[AcquiredRecords], list[Part]]:
+        partition = self._partition
+        end_offset = partition.last_stable_offset if committed else partition.high_watermark
+        found = self._locate(offset)
+        if found is None:
+            state.skip(offset, end_offset)  # compaction has removed the last batches of the log
+            return [], []
+        segment, position = found
+        file = segment.file_to_send
+        aborted = _Aborted(partition.log.aborted_transactions, end_offset) if committed else None
+        batches = _scan(file.pread, (position, segment.size), end_offset, aborted, segment.path)
+        cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
+        acquired = state.acquire(cursor, demand)
+        if cursor.error is not None and not acquired:
+            raise cursor.error
+        if (resume := cursor.resume_point(acquired)) is not None:
+            segment.remember(*resume)
+        return acquired, [FileSlice(file, start, end - start) for start, end in cursor.spans]
+
+    def _locate(self, offset: int) -> tuple[Segment, int] | None:
+        log = self._partition.log
+        for index in range(log.segment_of(offset), len(log.segments)):
+            segment = log.segments[index]
+            if (position := segment.position_of(offset)) < segment.size:
+                return segment, position
+        return None
+
+    def _acquire_remote(
+        self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
+    ) -> tuple[list[AcquiredRecords], list[Part]]:
+        read = self._finished_read(offset)
+        if read is None or read.data is None or (span := self._span) is None:
+            return [], []
+        data = memoryview(read.data)
+        position = span.resume_position if offset >= span.resume_offset else 0
+        aborted = _Aborted(lambda _first, _end: read.aborted, span.end) if committed else None
+        batches = _scan(
+            lambda length, at: data[at : at + length], (position, len(data)), span.end, aborted, "the bucket"
+        )
+        cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
+        acquired = state.acquire(cursor, demand)
+        if cursor.error is not None and not acquired:
+            raise cursor.error
+        if (resume := cursor.resume_point(acquired)) is not None:
+            self._span = span._replace(resume_offset=resume[0], resume_position=resume[1])
+        if acquired and acquired[-1][1] + 1 >= span.end:
+            self._remote_reads.consume(read)
+        return acquired, [data[start:end] for start, end in cursor.spans]
+
+    def _finished_read(self, offset: int) -> RemoteRead | None:
+        """Return a finished read that has `offset`, and set `_span`. Otherwise start one and return None."""
+        partition, reads, span = self._partition, self._remote_reads, self._span
+        remote = partition.tier.remote if partition.tier is not None else None
+        if remote is None:
+            return None  # the manifest is not loaded yet
+        if span is not None and span.first <= offset < span.end:
+            read = reads.get_or_start(partition, remote, span.first, REMOTE_READ_BYTES, may_start=False)
+            if read is not None and read.data is not None and read.ended_at == span.read_at:
+                return read
+        self._span = None
+        read = reads.get_or_start(partition, remote, offset, REMOTE_READ_BYTES, may_start=True)
+        if read is None:
+            return None
+        if read.data is None and read.error is None:
+            read.waiters[self._waiter] = None
+            return None
+        reads.remove_waiter(read, self._waiter)
+        if read.error is not None:
+            reads.consume(read)
+            if read.error.code is ErrorCode.OFFSET_OUT_OF_RANGE:
+                return None  # the log start has moved, and the next attempt skips to it
+            raise read.error
+        end = max((header.next_offset for _, header in iter_batches(read.data or b"")), default=offset)
+        self._span = _RemoteSpan(offset, end, read.ended_at)
+        return read

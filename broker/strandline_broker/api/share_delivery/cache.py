@@ -1,0 +1,92 @@
+"""The share partitions that this broker has loaded. Each stays only while a session, a lock or a write needs it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_broker.api.share_delivery.leader import Environment, SharePartitionLeader, not_acquired
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached, note_reached
+from strandline_broker.share.state import SharePartitionKey
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.wire.share import TopicIdPartition
+
+MAX_SHARE_PARTITIONS: Final = 20_000
+MAX_RANGES: Final = 500_000
+"""Above this number of ranges in all share partitions, those with offsets in flight get no new records."""
+
+
+class SharePartitions:
+    """The loaded share partitions, by group id, topic id and partition index."""
+
+    def __init__(self, replicas: ReplicaManager, env: Environment) -> None:
+        self._replicas = replicas
+        self._env = env
+        self._leaders: dict[tuple[str, TopicIdPartition], SharePartitionLeader] = {}
+        self._range_count = 0
+
+    def __len__(self) -> int:
+        return len(self._leaders)
+
+    def get(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
+        """Return a loaded share partition for acknowledgements. Raises KafkaError."""
+        leader = self._leaders.get((group_id, name))
+        if leader is None or not leader.is_current:
+            self._led_partition(name)
+            raise not_acquired()
+        return leader
+
+    def add_session(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
+        """Return a share partition that now counts one more session, and load it if necessary. Raises KafkaError."""
+        leader = self._leaders.get((group_id, name))
+        if leader is None or not leader.is_current:
+            if leader is not None:
+                leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            partition = self._led_partition(name)
+            if len(self._leaders) >= MAX_SHARE_PARTITIONS:
+                raise LimitReached(
+                    "share_partitions",
+                    ErrorCode.OFFSET_NOT_AVAILABLE,
+                    f"The broker serves {MAX_SHARE_PARTITIONS} share partitions, which is its limit. Add brokers.",
+                )
+            key = SharePartitionKey(group_id, UUID(bytes=name[0]), name[1])
+            leader = self._leaders[group_id, name] = SharePartitionLeader(key, partition, self._env, self)
+        leader.add_session()
+        return leader
+
+    def _led_partition(self, name: TopicIdPartition) -> Partition:
+        partition = self._replicas.find(*name)
+        if partition is None:
+            raise self._replicas.absence_error(*name)
+        partition.check_leader()
+        return partition
+
+    def has_room(self, leader: SharePartitionLeader, offset: int) -> bool:
+        """Return whether the limit on ranges allows a share partition to deliver from `offset`."""
+        if self._range_count < MAX_RANGES or not leader.has_ranges or not leader.is_new(offset):
+            return True
+        note_reached("share_ranges", f"share partitions have {self._range_count} ranges of offsets in flight")
+        return False
+
+    def count_ranges(self, change: int) -> None:
+        """Add to the number of ranges in memory."""
+        self._range_count += change
+
+    def remove(self, leader: SharePartitionLeader) -> None:
+        """Remove a share partition that has closed."""
+        del self._leaders[leader.key.group_id, (leader.partition.topic_id, leader.partition.index)]
+
+    def roles_changed(self) -> None:
+        """Close the share partitions whose partitions this broker no longer leads, or whose topics were deleted."""
+        for (_, name), leader in list(self._leaders.items()):
+            if not leader.is_current or self._replicas.find(*name) is not leader.partition:
+                leader.close(None)
+
+    def close(self) -> None:
+        """Close all share partitions."""
+        for leader in list(self._leaders.values()):
+            leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))

@@ -1,0 +1,432 @@
+"""Runs one share partition on its leader: loads it, stores its changes, expires its locks and wakes its fetches.
+
+    loading ──▶ serving ◀──▶ verifying (a session was added), or failing (a call failed and is retried)
+       └───────────┴──▶ closed: leadership ended, the stored state was reset, or nothing uses the share partition
+
+At most one call to the share coordinator is in flight, so the acknowledgements that arrive meanwhile share the next write.
+
+**A deposed leader** may not know of its successor, and must not deliver what the successor has confirmed. The successor's
+read fences this leader's writes. A leader therefore delivers only to a fetch that arrived less than `LEASE_S` after the
+start of a successful write, and makes an empty write if there is none. The successor confirms nothing for `LEASE_S` after
+its read. A busy share partition writes all the time, so the lease costs it nothing.
+
+A reset of the group's offsets also fences writes, so an empty write verifies that the loaded state is still the stored one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from strandline_broker.api.share_delivery.batches import PartitionReader
+from strandline_broker.api.share_delivery.loading import begin_state, undo_truncated
+from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
+from strandline_broker.share.state import UNSET
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Mapping, Sequence
+
+    from strandline_broker.api.remote_reads import RemoteReads
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.limits import RateLimitedLog
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.share.state import SharePartitionKey, ShareState, ShareStateStore
+    from strandline_broker.wire.fetch import Part
+    from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
+
+LEASE_S: Final = 0.5
+VERIFY_INTERVAL_S: Final = 30.0
+"""How often a share partition that has fetches but no writes checks whether its stored state was reset."""
+_MAX_RETRY_DELAY_S: Final = 1.0
+_NO_CONFIGS: Final[Mapping[str, str]] = {}
+
+Confirmation = Callable[[KafkaError | None], None]
+
+
+class ShareWaiter(Protocol):
+    """A share fetch that waits for records."""
+
+    def retry(self) -> None:
+        """Try again to acquire records, and respond if there are any."""
+        ...
+
+
+@dataclass(slots=True)
+class Environment:
+    """What all share partitions of a broker have in common."""
+
+    config: BrokerConfig
+    view: ClusterView
+    store: ShareStateStore
+    remote_reads: RemoteReads
+    clock: Clock
+    rng: random.Random
+    loop: asyncio.AbstractEventLoop
+    log: RateLimitedLog
+    counters: DeliveryCounters = field(default_factory=DeliveryCounters)
+
+    def group_configs(self, group_id: str) -> Mapping[str, str]:
+        """Return the configs that a group sets."""
+        state = self.view.state
+        return state.group_configs.get(group_id, _NO_CONFIGS) if state is not None else _NO_CONFIGS
+
+
+class Owner(Protocol):
+    """The cache that a share partition belongs to."""
+
+    def count_ranges(self, change: int) -> None:
+        """Add to the number of ranges in memory."""
+        ...
+
+    def remove(self, leader: SharePartitionLeader) -> None:
+        """Remove a share partition that has closed."""
+        ...
+
+
+class SharePartitionLeader:
+    """One share partition during one leader epoch. All times are loop times."""
+
+    def __init__(self, key: SharePartitionKey, partition: Partition, env: Environment, owner: Owner) -> None:
+        self.key = key
+        self.partition = partition
+        self._leadership = partition.leadership
+        self._leader_epoch = partition.leader_epoch
+        self._env = env
+        self._owner = owner
+        self._reader = PartitionReader(partition, env.remote_reads, self, env.log)
+        self._state: SharePartition | None = None
+        self._counted_ranges = self._session_count = 0
+        self.is_closed = False
+        self.error: KafkaError | None = None
+        """Why the share partition closed or the last call failed. Closed without an error, it may be loaded again."""
+        self._waiters: dict[ShareWaiter, None] = {}
+        self._is_wake_scheduled = False
+        # Acknowledgements that wait for the next write, and for the write in flight.
+        self._unwritten: list[Confirmation] = []
+        self._writing: list[Confirmation] = []
+        self._lease_end = self._writable_from = -math.inf
+        self._wants_lease = False
+        self._backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
+        self._lock_timer: asyncio.TimerHandle | None = None
+        self._pause: asyncio.TimerHandle | None = None
+        self._is_calling = False
+        self._loading: asyncio.Task[None] | None = None
+        # The number of added sessions, and how many of them a load or a write has covered.
+        self._additions = self._verified_additions = 0
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this broker still leads the partition as it did when the share partition was created."""
+        return not self.is_closed and self.partition.leadership is self._leadership
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the state is loaded and known to be the stored one."""
+        return self._state is not None and self.error is None and self._verified_additions == self._additions
+
+    # -- sessions and waiting fetches ----------------------------------------------------------------------------------
+
+    def add_session(self) -> None:
+        """Count a session. Its group's offsets may have been reset, so nothing is delivered until that is ruled out."""
+        self._session_count += 1
+        self._additions += 1
+        self._proceed()
+
+    def remove_session(self, member_id: str | None) -> None:
+        """Stop counting a session. If `member_id` is given, the session has ended and its records are released."""
+        self._session_count -= 1
+        if member_id is not None and (state := self._state) is not None:
+            self.withdraw(member_id, state.start_offset, state.end_offset)
+        self._proceed()
+
+    def add_waiter(self, waiter: ShareWaiter) -> None:
+        """Queue a fetch. Fetches get records in the order in which they began to wait."""
+        if not self._waiters:
+            self.partition.fetch_waiters[self] = None
+            self.partition.wait_for_stable(self)
+        self._waiters[waiter] = None
+
+    def remove_waiter(self, waiter: ShareWaiter) -> None:
+        """Remove a fetch from the queue."""
+        self._waiters.pop(waiter, None)
+        if not self._waiters:
+            self.partition.fetch_waiters.pop(self, None)
+            self.partition.stable_waiters.pop(self, None)
+
+    def data_arrived(self, byte_count: int) -> None:
+        """Wake the waiting fetches in the next loop iteration, when a produce burst has been written."""
+        if self._waiters and not self._is_wake_scheduled:
+            self._is_wake_scheduled = True
+            self._env.loop.call_soon(self._wake)
+
+    def _wake(self, *, everyone: bool = False) -> None:
+        self._is_wake_scheduled = False
+        for waiter in tuple(self._waiters):
+            if self.is_current and not everyone and not self._may_have_records():
+                return
+            if waiter in self._waiters:
+                waiter.retry()
+
+    def _may_have_records(self) -> bool:
+        offset = self._state.next_offset() if self._state is not None else None
+        return offset is not None and offset < self.partition.high_watermark
+
+    # -- records -------------------------------------------------------------------------------------------------------
+
+    def next_offset(self, *, committed: bool) -> int | None:
+        """Return the first offset that a fetch could acquire, or None. Offsets below the log start are archived first."""
+        state, partition = self._state, self.partition
+        if state is None or not self.is_serving:
+            return None
+        log_start = partition.log.start_offset if partition.tier is None else partition.tier.readable_from
+        if log_start > state.start_offset:
+            state.skip(state.start_offset, log_start)
+            self._proceed()
+        offset = state.next_offset()
+        end = partition.last_stable_offset if committed else partition.high_watermark
+        if offset is not None and offset < end:
+            return offset
+        self.request_lease(self._env.loop.time() - VERIFY_INTERVAL_S)
+        return None
+
+    def request_lease(self, arrived_at: float) -> bool:
+        """Return whether a fetch that arrived at this time may get records. If not, it is woken when it may."""
+        if arrived_at < self._lease_end:
+            return True
+        self._wants_lease = True
+        self._proceed()
+        return False
+
+    @property
+    def has_ranges(self) -> bool:
+        """Whether any offset is in flight."""
+        return self._counted_ranges > 0
+
+    def is_new(self, offset: int) -> bool:
+        """Return whether `offset` is beyond the offsets in flight."""
+        return self._state is None or offset >= self._state.end_offset
+
+    def acquire(
+        self, offset: int, demand: Demand, room_bytes: int, *, committed: bool
+    ) -> tuple[list[AcquiredRecords], list[Part]]:
+        """Acquire records from the result of `next_offset` on, and return them with their batches. Raises KafkaError."""
+        assert self._state is not None, "it has a next offset"
+        try:
+            acquired, parts = self._reader.acquire(
+                self._state, offset, demand, room_bytes, committed=committed
+            )
+            if acquired:
+                self._expire_locks_by(demand.lock_deadline)
+            return acquired, parts
+        finally:
+            self._proceed()
+
+    def withdraw(self, member_id: str, first: int, end: int) -> None:
+        """Undo a member's acquisitions in `[first, end)`."""
+        if self._state is not None:
+            self._state.withdraw(member_id, first, end)
+            self.data_arrived(0)
+
+    def acknowledge(
+        self,
+        member_id: str,
+        batches: Sequence[AcknowledgementBatch],
+        renewed_deadline: float,
+        confirm: Confirmation,
+    ) -> bool:
+        """Apply acknowledgements. Return True if `confirm` is called later, or False if they are confirmed already.
+
+        `confirm` gets an error if their outcome is unknown. Raises KafkaError if they were not applied.
+        """
+        if self._state is None:
+            raise not_acquired()
+        must_wait = self._state.acknowledge(member_id, batches, renewed_deadline)
+        if self._lock_timer is not None:
+            self._expire_locks_by(renewed_deadline)  # the group's lock duration may have been lowered
+        if must_wait:
+            self._unwritten.append(confirm)
+        self._proceed()
+        return must_wait
+
+    def _expire_locks_by(self, deadline: float) -> None:
+        """Make sure that the one lock timer fires by `deadline`. It may fire when no lock is left, and then stops."""
+        if self._lock_timer is not None:
+            if self._lock_timer.when() <= deadline:
+                return
+            self._lock_timer.cancel()
+        self._lock_timer = self._env.loop.call_at(deadline, self._expire_locks, deadline)
+
+    def _expire_locks(self, deadline: float) -> None:
+        assert self._state is not None, "closing cancels the timer"
+        self._lock_timer = None
+        self._state.expire_locks(max(self._env.loop.time(), deadline))
+        if (following := self._state.next_lock_deadline()) is not None:
+            self._expire_locks_by(following)
+        self._proceed()
+
+    # -- calls to the share coordinator --------------------------------------------------------------------------------
+
+    def _proceed(self) -> None:
+        """Start the next call to the share coordinator if one is due, or close if nothing uses the share partition."""
+        state = self._state
+        self._count_ranges()
+        if self.is_closed or self._is_calling or self._pause is not None:
+            return
+        is_unused = self._session_count == 0
+        if is_unused and (state is None or (self.error is not None and not self._unwritten)):
+            self.close(None)
+        elif state is None:
+            self._is_calling = True
+            self._loading = self._env.loop.create_task(self._load())
+            self._loading.add_done_callback(self._loaded)
+        elif self._unwritten or state.has_pending_changes:
+            self._write(state)
+        elif is_unused:
+            if state.next_lock_deadline() is None:
+                self.close(None)
+        elif self._wants_lease or not self.is_serving:
+            self._write(state)
+
+    def _count_ranges(self) -> None:
+        if change := (self._state.range_count if self._state is not None else 0) - self._counted_ranges:
+            self._counted_ranges += change
+            self._owner.count_ranges(change)
+
+    async def _load(self) -> None:
+        env, key, partition, epoch = self._env, self.key, self.partition, self._leader_epoch
+        started_at = env.loop.time()
+        stored = await env.store.read(key, epoch)
+        if stored.start_offset == UNSET:
+            strategy = env.group_configs(key.group_id).get("share.auto.offset.reset", "latest")
+            stored = await begin_state(
+                env.store, key, partition, epoch, stored, strategy=strategy, now_ms=env.clock.now_ms()
+            )
+        else:
+            self._writable_from = env.loop.time() + LEASE_S
+            stored = await undo_truncated(env.store, key, partition, epoch, stored)
+        self._state = SharePartition(
+            stored,
+            delivery_limit=env.config.group_share_delivery_count_limit,
+            max_in_flight=env.config.group_share_partition_max_record_locks,
+            counters=env.counters,
+        )
+        self._lease_end, self._verified_additions = started_at + LEASE_S, self._additions
+
+    def _loaded(self, call: asyncio.Future[None]) -> None:
+        if self._finish_call(call):
+            self._wake(everyone=True)
+            self._proceed()
+
+    def _write(self, state: SharePartition) -> None:
+        now = self._env.loop.time()
+        if now < self._writable_from and self._unwritten:
+            self._pause = self._env.loop.call_at(self._writable_from, self._resume)
+            self._writable_from = -math.inf
+            return
+        if not self.is_current:
+            self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))  # the log may have been truncated since
+            return
+        update = state.begin_update(self.partition.epoch_at)
+        self._writing, self._unwritten = self._unwritten, []
+        self._is_calling = True
+        call = asyncio.ensure_future(self._env.store.write(self.key, self._leader_epoch, update))
+        call.add_done_callback(partial(self._written, state, update, now, self._additions))
+
+    def _written(
+        self,
+        state: SharePartition,
+        update: ShareState,
+        started_at: float,
+        additions: int,
+        call: asyncio.Future[None],
+    ) -> None:
+        was_serving = self.is_serving
+        if not self._finish_call(call):
+            return
+        state.commit_update(update)
+        self._count_ranges()
+        self._lease_end, self._verified_additions = started_at + LEASE_S, additions
+        self._wants_lease = False  # the fetches that the new lease does not cover request another
+        confirmations, self._writing = self._writing, []
+        # Fetches that were already waiting get records before the fetches that carried these acknowledgements.
+        self._wake(everyone=not was_serving)
+        for confirm in confirmations:
+            confirm(None)
+        self._proceed()
+
+    def _finish_call(self, call: asyncio.Future[None]) -> bool:
+        """Return whether a call succeeded. Otherwise close, or fail the acknowledgements and retry after a pause."""
+        self._is_calling, self._loading = False, None
+        error = KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE) if call.cancelled() else call.exception()
+        if self.is_closed:
+            return False
+        if error is None:
+            self.error = None
+            self._backoff.reset()
+            return True
+        if not isinstance(error, KafkaError):
+            self._env.log.log(
+                logging.ERROR, "bug", f"{self.partition!r}: share partition failed", error=error
+            )
+            error = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
+        if error.code is ErrorCode.FENCED_STATE_EPOCH and self._state is not None:
+            self.close(None)
+        elif error.code in (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.NOT_LEADER_OR_FOLLOWER):
+            self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        elif error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            self.close(KafkaError(error.code, "The share group has no state for this partition."))
+        else:
+            self._retry_later(error)
+        return False
+
+    def _retry_later(self, error: KafkaError) -> None:
+        text = f"{self.partition!r}: share group {quoted(self.key.group_id)} gets no records for now: {error}"
+        self._env.log.log(logging.WARNING, "unavailable", text)
+        self.error = error
+        self._pause = self._env.loop.call_later(self._backoff.next_s(), self._resume)
+        self._fail_acknowledgements(error)
+
+    def _resume(self) -> None:
+        self._pause = None
+        self._proceed()
+
+    def _fail_acknowledgements(self, error: KafkaError) -> None:
+        confirmations, self._writing, self._unwritten = [*self._writing, *self._unwritten], [], []
+        for confirm in confirmations:
+            confirm(error)
+
+    def close(self, error: KafkaError | None) -> None:
+        """Drop the state with all locks. Waiting fetches get `error`, or load the share partition again if it is None."""
+        if self.is_closed:
+            return
+        self.is_closed, self.error, self._state = True, error, None
+        for pending in (self._lock_timer, self._pause, self._loading):
+            if pending is not None:
+                pending.cancel()
+        self._count_ranges()
+        self._owner.remove(self)
+        if self._waiters or self._writing or self._unwritten:
+            # The caller may be handling another request, or changing the roles of partitions.
+            self._env.loop.call_soon(self._notify_of_close)
+
+    def _notify_of_close(self) -> None:
+        self._fail_acknowledgements(self.error or KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        self._wake()
+
+
+def not_acquired() -> KafkaError:
+    """Return the error for acknowledgements to a share partition that is not loaded, and therefore has no locks."""
+    return KafkaError(
+        ErrorCode.INVALID_RECORD_STATE,
+        "The member holds no locks in this partition. Its leader may have changed.",
+    )

@@ -1,0 +1,80 @@
+"""Loads the stored state of a share partition, and makes it agree with the leader's log."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.share.partition import described_end, truncated
+from strandline_broker.share.state import UNSET
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.share.state import SharePartitionKey, ShareState, ShareStateStore
+
+logger = logging.getLogger(__name__)
+
+_DURATION_PART: Final = re.compile(r"([0-9.]+)([DHMS])")
+_UNIT_MS: Final = {"D": 86_400_000, "H": 3_600_000, "M": 60_000, "S": 1000}
+
+
+async def begin_state(
+    store: ShareStateStore,
+    key: SharePartitionKey,
+    partition: Partition,
+    leader_epoch: int,
+    state: ShareState,
+    *,
+    strategy: str,
+    now_ms: int,
+) -> ShareState:
+    """Choose the start offset of a new state by `share.auto.offset.reset`, and store it. Raises KafkaError."""
+    offset = await _reset_offset(partition, strategy, now_ms)
+    partition.check_leader(leader_epoch)
+    state = state._replace(start_offset=offset, record_epoch=partition.epoch_at(offset - 1))
+    await store.write(key, leader_epoch, state)
+    return state
+
+
+async def _reset_offset(partition: Partition, strategy: str, now_ms: int) -> int:
+    if strategy == "earliest":
+        return partition.earliest_offset
+    high_watermark = partition.high_watermark
+    if strategy != "latest":
+        age_ms = sum(float(number) * _UNIT_MS[unit] for number, unit in _DURATION_PART.findall(strategy))
+        found = await partition.offset_for_timestamp(max(now_ms - int(age_ms), 0), high_watermark)
+        if found is not None:
+            return found.offset
+    if high_watermark < partition.leader_epoch_start_offset:
+        raise KafkaError(
+            ErrorCode.OFFSET_NOT_AVAILABLE, "the high watermark lags the start of the leader's epoch"
+        )
+    return high_watermark
+
+
+async def undo_truncated(
+    store: ShareStateStore, key: SharePartitionKey, partition: Partition, leader_epoch: int, state: ShareState
+) -> ShareState:
+    """Remove from the state the offsets whose records the log has lost, and store the result. Raises KafkaError.
+
+    New records may already have these offsets, so the log end proves nothing. The leader epoch of the last described record
+    does, as for a follower or a consumer (KIP-320).
+    """
+    partition.check_leader(leader_epoch)
+    end = partition.log_end_offset
+    if state.record_epoch != UNSET:
+        epoch, end = partition.epoch_end_offset(state.record_epoch)
+        if epoch < 0:
+            end = partition.log_start_offset  # the state describes a later epoch than the log has
+    if end >= described_end(state):
+        return state
+    logger.warning(
+        "%r: share group %s has state up to offset %d, but the log has those records only up to offset %d; "
+        "the group continues there",
+        partition, quoted(key.group_id), described_end(state), end,
+    )  # fmt: skip
+    state = truncated(state, end, partition.epoch_at)
+    await store.write(key, leader_epoch, state, replace=True)
+    return state

@@ -1,0 +1,382 @@
+"""One ShareFetch or ShareAcknowledge request, from its acknowledgements to its response.
+
+    acknowledging ──all writes finished──▶ fetching ──records, a new error, or the deadline──▶ responded
+
+A fetch acquires records only after its own acknowledgements are committed. They open the in-flight window for it, and no
+lock runs while the response waits for the share coordinator.
+
+Source: Apache Kafka 4.2, `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC
+from strandline_broker.api.brokers import leader_endpoints
+from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.net.connection import Pending
+from strandline_broker.share.partition import Demand, check_acknowledgements
+from strandline_broker.wire.share import PartitionResult, ShareResponse
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable, Collection, Mapping
+
+    from strandline_broker.api.fetch_sessions import TopicKey
+    from strandline_broker.api.share_delivery.leader import SharePartitionLeader
+    from strandline_broker.api.share_delivery.service import ShareDelivery
+    from strandline_broker.api.share_delivery.sessions import SessionPartition, ShareSession
+    from strandline_broker.net.buffers import Response
+    from strandline_broker.net.connection import Connection
+    from strandline_broker.wire.apis import RequestHeader
+    from strandline_broker.wire.share import ShareRequest, TopicIdPartition
+
+    Encoder = Callable[[int, int, ShareResponse], Response]
+
+RECORD_LIMIT_MODE: Final = 1
+LOAD_WAIT_S: Final = 5.0
+"""How long a fetch waits for the share coordinator, if its own maximum wait is shorter."""
+_NONE_DENIED: Final[Mapping[TopicKey, KafkaError]] = {}
+
+
+class ShareOperation(Pending):
+    """A request that may wait. It mutes its connection until it has responded."""
+
+    def __init__(
+        self,
+        service: ShareDelivery,
+        connection: Connection,
+        header: RequestHeader,
+        request: ShareRequest,
+        encode: Encoder,
+    ) -> None:
+        super().__init__(mute=True)
+        self._service = service
+        self._loop = service.env.loop
+        self._connection = connection
+        self._header = header
+        self._request = request
+        self._encode = encode
+        self._arrived_at = self._loop.time()
+        max_wait_ms = min(request.max_wait_ms, service.env.config.request_timeout_max_ms)
+        self._deadline = self._arrived_at + max_wait_ms / 1000
+        self._session: ShareSession
+        self._request_count = self._lock_duration_ms = self._unconfirmed = 0
+        self._is_committed_only = self._is_overdue = self._is_finished = self._is_parked = False
+        self._may_wait_for_load, self._has_new_error = True, False
+        self._results: dict[TopicIdPartition, PartitionResult] = {}
+        self._watched: list[SharePartitionLeader] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def run(self, session: ShareSession) -> Response | Pending:
+        """Apply the request's acknowledgements, then fetch. Return the response, or this operation if it waits."""
+        env = self._service.env
+        self._session, self._request_count = session, session.request_count
+        configs = env.group_configs(session.group_id)
+        self._is_committed_only = configs.get("share.isolation.level") == "read_committed"
+        self._lock_duration_ms = int(
+            configs.get("share.record.lock.duration.ms") or env.config.group_share_record_lock_duration_ms
+        )
+        self._acknowledge()
+        if self._request.session_epoch == FINAL_EPOCH:
+            self._service.sessions.close(session)
+        if not self._unconfirmed:
+            self.retry()
+        return self._result()
+
+    def reject(self, error: KafkaError) -> Response | Pending:
+        """Return an error response. At the session limit it is delayed, as in Kafka, because clients retry at once."""
+        response = ShareResponse({}, error=error)
+        if error.code is ErrorCode.SHARE_SESSION_LIMIT_REACHED:
+            self._request.partitions.clear()
+            self._timer = self._loop.call_at(self._deadline, self._respond, response)
+        else:
+            self._respond(response)
+        return self._result()
+
+    def _result(self) -> Response | Pending:
+        if self.response is not None:
+            return self.response
+        self._is_parked = True
+        self._service.waiting[self._connection] = self._stop_waiting
+        return self
+
+    def _row(self, name: TopicIdPartition) -> PartitionResult:
+        row = self._results.get(name)
+        if row is None:
+            row = self._results[name] = PartitionResult()
+        return row
+
+    def _denied_topics(self, names: Collection[TopicIdPartition]) -> Mapping[TopicKey, KafkaError]:
+        access = self._service.access
+        if not access.is_on:
+            return _NONE_DENIED
+        return access.denied_topics(self._connection, READ_TOPIC, [topic_id for topic_id, _ in names])
+
+    # -- acknowledging -------------------------------------------------------------------------------------------------
+
+    def _acknowledge(self) -> None:
+        request, session = self._request, self._session
+        denied = self._denied_topics(request.partitions)
+        renewed_deadline = self._arrived_at + self._lock_duration_ms / 1000
+        for name, batches in request.partitions.items():
+            if not batches:
+                if not self._wants_records:
+                    self._row(name).acknowledge_error = denied.get(name[0])
+                continue
+            row = self._row(name)
+            row.acknowledge_error = denied.get(name[0])
+            if row.acknowledge_error is not None:
+                continue
+            try:
+                check_acknowledgements(batches, may_renew=request.is_renewal)
+                leader = self._service.partitions.get(session.group_id, name)
+                confirm = partial(self._confirmed, row)
+                self._unconfirmed += leader.acknowledge(session.member_id, batches, renewed_deadline, confirm)
+            except KafkaError as error:
+                row.acknowledge_error = error.with_traceback(None)
+        request.partitions.clear()  # a waiting request keeps no memory for its acknowledgements
+
+    def _confirmed(self, row: PartitionResult, error: KafkaError | None) -> None:
+        row.acknowledge_error = error
+        self._unconfirmed -= 1
+        if not self._unconfirmed:
+            self.retry()
+
+    # -- fetching ------------------------------------------------------------------------------------------------------
+
+    @property
+    def _wants_records(self) -> bool:
+        request = self._request
+        return request.max_records > 0 and request.max_bytes > 0 and request.session_epoch != FINAL_EPOCH
+
+    def retry(self) -> None:
+        """Respond if there are records or new errors, or if the time is up. Otherwise wait, or continue to wait."""
+        if self._is_finished:
+            return
+        try:
+            self._fetch()
+        except Exception as error:
+            if not self._is_parked:
+                raise
+            # The caller also serves other requests. Closing the connection releases what this one has acquired.
+            self._stop_waiting()
+            self._connection.fail(error)
+
+    def _fetch(self) -> None:
+        session, access = self._session, self._service.access
+        if (
+            not self._wants_records
+            or session.request_count != self._request_count
+            or (access.is_on and not access.may(self._connection, READ_GROUP, session.group_id))
+        ):
+            self._finish()
+            return
+        leaders = self._attach()
+        now = self._loop.time()
+        is_due = self._is_overdue or now >= self._deadline or self._has_new_error
+        byte_count, awaits_coordinator = self._acquire(leaders, now, ignore_min_bytes=is_due)
+        if byte_count:
+            self._finish(self._charge(leaders, byte_count))
+        elif self._has_new_error or not leaders:
+            self._finish()
+        elif not is_due:
+            self._wait(leaders, self._deadline)
+        elif awaits_coordinator and self._may_wait_for_load:
+            self._wait(leaders, self._arrived_at + LOAD_WAIT_S)
+        else:
+            self._report_unavailable(leaders)
+            self._finish()
+
+    def _attach(self) -> dict[TopicIdPartition, SharePartitionLeader]:
+        """Return the session's share partitions, and set the errors of the partitions that have none."""
+        session, results = self._session, self._results
+        denied = self._denied_topics(session.partitions)
+        leaders = {}
+        for name, entry in session.partitions.items():
+            leader = entry.leader
+            if name in results and results[name].error is not None:
+                continue
+            if leader is not None and not denied and leader.is_current:
+                leaders[name] = leader
+            else:
+                try:
+                    leaders[name] = self._replace_leader(name, entry, denied.get(name[0]))
+                except KafkaError as error:
+                    self._fail(name, error)
+        return leaders
+
+    def _replace_leader(
+        self, name: TopicIdPartition, entry: SessionPartition, denial: KafkaError | None
+    ) -> SharePartitionLeader:
+        leader = entry.leader
+        if leader is not None and leader.is_current and denial is None:
+            return leader
+        entry.detach()
+        if denial is not None:
+            raise denial
+        if leader is not None and leader.is_closed and leader.error is not None:
+            raise KafkaError(leader.error.code, leader.error.message)
+        entry.leader = self._service.partitions.add_session(self._session.group_id, name)
+        return entry.leader
+
+    def _fail(self, name: TopicIdPartition, error: KafkaError) -> None:
+        """Set the fetch error of a partition. An error that the member already knows does not end the wait."""
+        self._row(name).error = error.with_traceback(None)
+        if error.code is not self._session.partitions[name].reported:
+            self._has_new_error = True
+
+    def _acquire(
+        self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], now: float, *, ignore_min_bytes: bool
+    ) -> tuple[int, bool]:
+        """Acquire records. Return their bytes, and whether a partition waits for the share coordinator."""
+        request, service, committed = self._request, self._service, self._is_committed_only
+        max_bytes = min(request.max_bytes, service.env.config.fetch_max_bytes)
+        if service.quotas.on_fetch:
+            max_bytes = service.quotas.cap_fetch_bytes(self._connection, max_bytes)
+        min_bytes = min(request.min_bytes, max_bytes)
+        if min_bytes > 1 and not ignore_min_bytes and not self._has_bytes(leaders.values(), min_bytes):
+            return 0, False
+        demand = Demand(
+            self._session.member_id,
+            request.max_records,
+            request.batch_size if request.batch_size > 0 else request.max_records,
+            request.acquire_mode == RECORD_LIMIT_MODE,
+            now + self._lock_duration_ms / 1000,
+        )
+        byte_count, awaits_coordinator = 0, False
+        for name, leader in leaders.items():
+            offset = leader.next_offset(committed=committed)
+            if offset is None or not service.partitions.has_room(leader, offset):
+                awaits_coordinator = awaits_coordinator or not leader.is_serving
+                continue
+            if not leader.request_lease(self._arrived_at):
+                awaits_coordinator = True
+                continue
+            try:
+                acquired, records = leader.acquire(
+                    offset, demand, max_bytes - byte_count, committed=committed
+                )
+            except KafkaError as error:
+                self._fail(name, error)
+                continue
+            if acquired:
+                row = self._row(name)
+                row.acquired, row.records = acquired, records
+                byte_count += sum(map(len, records))
+                self._session.partitions.move_to_end(name)  # the next fetch tries the other partitions first
+                if demand.records <= 0 or byte_count >= max_bytes:
+                    break
+        return byte_count, awaits_coordinator
+
+    def _has_bytes(self, leaders: Collection[SharePartitionLeader], wanted: int) -> bool:
+        """Estimate whether the partitions have `wanted` bytes. As in Kafka, records before the active segment suffice."""
+        committed = self._is_committed_only
+        for leader in leaders:
+            offset, partition = leader.next_offset(committed=committed), leader.partition
+            if offset is None:
+                continue
+            if offset < partition.log.active.base_offset:
+                return True
+            try:
+                found = partition.read(
+                    offset, partition.log.size_bytes, min_one_batch=True, committed=committed
+                )
+            except KafkaError:
+                return True  # the acquisition reports the error
+            wanted -= len(found or b"")
+        return wanted <= 0
+
+    def _charge(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], byte_count: int) -> int:
+        """Charge the records to the client's quota, or withdraw them if they exceed it. Return the throttle time."""
+        quotas = self._service.quotas
+        is_admitted, throttle_ms = (
+            quotas.admit_fetch(self._connection, byte_count) if quotas.on_fetch else (True, 0)
+        )
+        for name, row in self._results.items():
+            if not row.acquired:
+                continue
+            if is_admitted:
+                leaders[name].partition.bytes_out += sum(map(len, row.records))
+                continue
+            for first, last, _ in row.acquired:
+                leaders[name].withdraw(self._session.member_id, first, last + 1)
+            row.acquired, row.records = (), ()
+        return throttle_ms
+
+    def _report_unavailable(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader]) -> None:
+        """Report the partitions for which an empty response would wrongly suggest that the group is up to date."""
+        is_bucket_failing = self._service.env.remote_reads.is_failing
+        for name, leader in leaders.items():
+            tier = leader.partition.tier
+            if not leader.is_serving:
+                # The Java consumer fails on coordinator errors in this field, but retries after this one.
+                message = (
+                    f"The state of the share partition is not available: {leader.error or 'it is loading'}"
+                )
+                self._fail(name, KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, message))
+            elif is_bucket_failing and tier is not None:
+                offset = leader.next_offset(committed=self._is_committed_only)
+                if offset is not None and tier.holds(offset):
+                    self._fail(name, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The bucket cannot be read."))
+
+    # -- waiting and responding ----------------------------------------------------------------------------------------
+
+    def _wait(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], until: float) -> None:
+        watched = list(leaders.values())
+        if watched != self._watched:
+            for leader in set(self._watched).difference(watched):
+                leader.remove_waiter(self)
+            for leader in watched:
+                leader.add_waiter(self)
+            self._watched = watched
+        if self._timer is None:
+            self._timer = self._loop.call_at(until, self._time_out, until)
+
+    def _time_out(self, until: float) -> None:
+        # A timer may fire slightly early, so the flags decide instead of the clock.
+        self._timer, self._is_overdue = None, True
+        self._may_wait_for_load = until < self._arrived_at + LOAD_WAIT_S
+        self.retry()
+
+    def _finish(self, throttle_ms: int = 0) -> None:
+        service, partitions = self._service, self._session.partitions
+        if self._request.session_epoch == INITIAL_EPOCH:
+            for name, entry in partitions.items():
+                if entry.leader is not None and entry.leader.is_serving:
+                    self._row(name)
+        leader_ids = set()
+        for name, row in self._results.items():
+            if (known := partitions.get(name)) is not None:
+                known.reported = row.error.code if row.error is not None else None
+            for error in (row.error, row.acknowledge_error):
+                if error is not None and error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                    row.leader = service.replicas.current_leader(*name)
+            if row.leader is not None:
+                leader_ids.add(row.leader[0])
+        listener = self._connection.listener.name
+        endpoints = leader_endpoints(service.env.view, listener, leader_ids) if leader_ids else ()
+        self._respond(ShareResponse(self._results, self._lock_duration_ms, throttle_ms, endpoints))
+
+    def _respond(self, body: ShareResponse) -> None:
+        response = self._encode(self._header.api_version, self._header.correlation_id, body)
+        if self._watched:
+            self.since = self._loop.time()  # the latency metric excludes the long poll
+        self._stop_waiting()
+        if self._is_parked:
+            self.complete_now(response)
+        else:
+            self.response = response
+
+    def _stop_waiting(self) -> None:
+        """Leave all queues. Acknowledgements that were applied are still written."""
+        self._is_finished = True
+        if self._is_parked:
+            self._service.waiting.pop(self._connection, None)
+        for leader in self._watched:
+            leader.remove_waiter(self)
+        if self._timer is not None:
+            self._timer.cancel()

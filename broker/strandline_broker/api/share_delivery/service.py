@@ -1,0 +1,80 @@
+"""The parts that ShareFetch and ShareAcknowledge share: the broker's sessions, share partitions and request checks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.api.authorization import READ_GROUP
+from strandline_broker.api.brokers import share_version
+from strandline_broker.api.share_delivery.cache import SharePartitions
+from strandline_broker.api.share_delivery.leader import Environment
+from strandline_broker.api.share_delivery.sessions import ShareSessions
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import RateLimitedLog
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline_broker.api.context import BrokerApi
+    from strandline_broker.api.remote_reads import RemoteReads
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.net.connection import Connection
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.wire.share import ShareRequest
+
+logger = logging.getLogger(__name__)
+
+_MAX_MEMBER_ID_LENGTH: Final = 36
+
+
+class ShareDelivery:
+    """One broker's side of share consumption. Metrics read `counters`, `len(sessions)` and `len(partitions)`."""
+
+    def __init__(
+        self, broker: BrokerApi, config: BrokerConfig, replicas: ReplicaManager, remote_reads: RemoteReads
+    ) -> None:
+        self.access = broker.access
+        self.quotas = broker.quotas
+        self.replicas = replicas
+        self.env = Environment(
+            config=config,
+            view=broker.view,
+            store=broker.share_state,
+            remote_reads=remote_reads,
+            clock=broker.clock,
+            rng=broker.rng,
+            loop=asyncio.get_running_loop(),
+            log=RateLimitedLog(logger, broker.clock.monotonic),
+        )
+        self.counters = self.env.counters
+        self.sessions = ShareSessions(config.group_share_max_share_sessions)
+        self.partitions = SharePartitions(replicas, self.env)
+        self.waiting: dict[Connection, Callable[[], None]] = {}
+        """For each connection with an unfinished request, a function that abandons the request."""
+
+    def admit(self, connection: Connection, request: ShareRequest) -> tuple[str, str]:
+        """Return the group id and member id of a request that may be served. Raises KafkaError."""
+        if not share_version(self.env.view):
+            raise KafkaError(
+                ErrorCode.UNSUPPORTED_VERSION, "Share groups require that all brokers are upgraded."
+            )
+        group_id, member_id = request.group_id, request.member_id
+        if not group_id:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid group id in the request.")
+        if self.access.is_on:
+            self.access.check(connection, READ_GROUP, group_id)
+        if not member_id or len(member_id) > _MAX_MEMBER_ID_LENGTH:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid member id in the request.")
+        return group_id, member_id
+
+    def connection_lost(self, connection: Connection) -> None:
+        """Discard the request of a closed connection, and end its sessions."""
+        if (abandon := self.waiting.get(connection)) is not None:
+            abandon()
+        self.sessions.connection_lost(connection)
+
+    def close(self) -> None:
+        """Stop all timers and loads. The connections must be closed first."""
+        self.partitions.close()

@@ -1,0 +1,157 @@
+"""Share sessions: the partitions that a member fetches from this broker, and the order of its requests.
+
+A ShareFetch with epoch 0 opens a session, and each later request has the next epoch. The session ends with epoch -1 or with
+its connection, which releases the member's records. A member that forgets a partition or opens its session again keeps its
+locks. Unlike fetch sessions, share sessions are never evicted.
+
+Source: Apache Kafka 4.2, `SharePartitionManager`, `ShareSessionCache`.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from strandline_broker.api.share_delivery.leader import SharePartitionLeader
+    from strandline_broker.net.connection import Connection
+    from strandline_broker.wire.share import TopicIdPartition
+
+INITIAL_EPOCH: Final = 0
+FINAL_EPOCH: Final = -1
+MAX_SESSION_PARTITIONS: Final = 500_000
+"""Most partitions in all share sessions together."""
+_MAX_EPOCH: Final = (1 << 31) - 1
+
+
+class SessionPartition:
+    """A partition of a session. `reported` is the fetch error that the member last got for it."""
+
+    __slots__ = ("leader", "reported")
+
+    def __init__(self) -> None:
+        self.leader: SharePartitionLeader | None = None
+        self.reported: ErrorCode | None = None
+
+    def detach(self, releasing_member_id: str | None = None) -> None:
+        """Stop using the share partition, and release the records of the given member."""
+        leader, self.leader = self.leader, None
+        if leader is not None:
+            leader.remove_session(releasing_member_id)
+
+
+class ShareSession:
+    """One member's session. `partitions` are in the order in which the next fetch tries them."""
+
+    __slots__ = ("connection", "group_id", "member_id", "next_epoch", "partitions", "request_count")
+
+    def __init__(self, group_id: str, member_id: str, connection: Connection) -> None:
+        self.group_id = group_id
+        self.member_id = member_id
+        self.connection = connection
+        self.next_epoch = INITIAL_EPOCH + 1
+        self.partitions: OrderedDict[TopicIdPartition, SessionPartition] = OrderedDict()
+        self.request_count = 0
+        """Rises with each request and when the session ends. Only the latest request may acquire records."""
+
+
+class ShareSessions:
+    """The share sessions of one broker."""
+
+    def __init__(self, max_sessions: int) -> None:
+        self._max_sessions = max_sessions
+        self._sessions: dict[tuple[str, str], ShareSession] = {}
+        self._by_connection: dict[Connection, dict[ShareSession, None]] = {}
+        self._partition_count = 0
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def open(
+        self, group_id: str, member_id: str, connection: Connection, names: Collection[TopicIdPartition]
+    ) -> ShareSession:
+        """Open a session in place of the member's earlier one. Raises KafkaError(SHARE_SESSION_LIMIT_REACHED)."""
+        former = self._sessions.get((group_id, member_id))
+        if former is not None:
+            self._remove(former, release=False)
+        if len(self._sessions) >= self._max_sessions:
+            raise LimitReached(
+                "share_sessions",
+                ErrorCode.SHARE_SESSION_LIMIT_REACHED,
+                f"The broker has {self._max_sessions} share sessions. Raise group.share.max.share.sessions.",
+            )
+        session = self._sessions[group_id, member_id] = ShareSession(group_id, member_id, connection)
+        self._by_connection.setdefault(connection, {})[session] = None
+        self.update(session, names, ())
+        return session
+
+    def resume(self, group_id: str, member_id: str, connection: Connection, epoch: int) -> ShareSession:
+        """Return the session for a request after the first. Raises KafkaError."""
+        if epoch == INITIAL_EPOCH:
+            raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "Only ShareFetch opens a share session.")
+        session = self._sessions.get((group_id, member_id))
+        if session is None:
+            raise KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND)
+        if epoch not in (session.next_epoch, FINAL_EPOCH):
+            raise KafkaError(
+                ErrorCode.INVALID_SHARE_SESSION_EPOCH,
+                f"Expected epoch {session.next_epoch}, but got {epoch}.",
+            )
+        session.next_epoch = session.next_epoch % _MAX_EPOCH + 1
+        session.request_count += 1
+        if session.connection is not connection:
+            self._unbind(session)
+            session.connection = connection
+            self._by_connection.setdefault(connection, {})[session] = None
+        return session
+
+    def update(
+        self, session: ShareSession, added: Iterable[TopicIdPartition], forgotten: Iterable[TopicIdPartition]
+    ) -> None:
+        """Add and remove partitions. Beyond the limit, ends the session and raises SHARE_SESSION_LIMIT_REACHED."""
+        partitions = session.partitions
+        for name in added:
+            if name in partitions:
+                continue
+            if self._partition_count >= MAX_SESSION_PARTITIONS:
+                self.close(session)
+                raise LimitReached(
+                    "share_session_partitions",
+                    ErrorCode.SHARE_SESSION_LIMIT_REACHED,
+                    f"The share sessions of this broker have {MAX_SESSION_PARTITIONS} partitions, which is the limit.",
+                )
+            partitions[name] = SessionPartition()
+            self._partition_count += 1
+        for name in forgotten:
+            if (entry := partitions.pop(name, None)) is not None:
+                self._partition_count -= 1
+                entry.detach()
+
+    def close(self, session: ShareSession) -> None:
+        """End a session and release its member's records."""
+        self._remove(session, release=True)
+
+    def connection_lost(self, connection: Connection) -> None:
+        """End the sessions of a closed connection."""
+        for session in tuple(self._by_connection.get(connection, ())):
+            self.close(session)
+
+    def _remove(self, session: ShareSession, *, release: bool) -> None:
+        del self._sessions[session.group_id, session.member_id]
+        self._unbind(session)
+        session.request_count += 1
+        self._partition_count -= len(session.partitions)
+        for entry in session.partitions.values():
+            entry.detach(session.member_id if release else None)
+        session.partitions.clear()
+
+    def _unbind(self, session: ShareSession) -> None:
+        sessions = self._by_connection[session.connection]
+        del sessions[session]
+        if not sessions:
+            del self._by_connection[session.connection]

@@ -1,0 +1,162 @@
+"""Share consumers on replicated logs: failover, truncation, transactions, compaction and tiered storage."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness import tiered_trio
+from tests.harness.compacted_trio import table
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.raw_client import row
+from tests.harness.share_client import ACCEPT, RECORD_LIMIT, RELEASE, Ack, acquired, delivered
+from tests.harness.share_queue import Queue
+from tests.harness.trio import TOPIC, states, trio
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire.batch import iter_batches
+
+UNCLEAN = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
+TIERING = {"log_retention_check_interval_ms": "1000"}
+
+
+async def at_leader(three, start_offset=None, **config):
+    await until(lambda: three.leader() is not None)
+    q = Queue(three.made, three.leader())
+    if start_offset is not None:
+        await q.initialize(start_offset)
+    if config:
+        await q.configure(**config)
+    return q
+
+
+def test_the_next_leader_continues_from_the_stored_state(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3)
+            await three.in_sync(3)
+            q = await at_leader(three, 0)
+            await q.produce(4)
+            a = await q.worker()
+            assert acquired(await a.fetch()) == [(0, 3, 1)]
+            assert await a.acknowledge(Ack(1, 2, [ACCEPT, RELEASE])) is ErrorCode.NONE
+            assert acquired(await a.fetch()) == [(2, 2, 2)]
+            waiting = await a.park()
+            stopping = asyncio.create_task(three.stop(q.broker.config.broker_id))
+            response = await waiting
+            await stopping
+            hint, leader_id = row(response).current_leader, three.leader().config.broker_id
+            assert (row(response).error_code, hint.leader_id) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, leader_id)
+            assert [node.node_id for node in response.node_endpoints] == [leader_id]
+            b = await (await at_leader(three)).worker()
+            assert acquired(await b.fetch()) == [(0, 0, 1), (2, 2, 2), (3, 3, 1)]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("new_records", [0, 2, 9])
+def test_records_that_take_the_offsets_of_lost_ones_are_delivered(tmp_path, new_records):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=2, config=UNCLEAN)
+            leader = (await three.in_sync(2)).config.broker_id
+            (follower,) = set(states(three)[0].replicas) - {leader}
+            q = await at_leader(three, 0)
+            await q.produce(2)
+            await three.crash(follower)
+            await three.in_sync(1)
+            await q.produce(4, value=b"lost")
+            a = await q.worker()
+            assert acquired(await a.fetch()) == [(0, 5, 1)]
+            assert await a.acknowledge(Ack(0, 3), Ack(5, 5)) is ErrorCode.NONE
+            # The share coordinator needs two brokers, so the follower returns without reaching the leader.
+            await three.crash(leader)
+            await three.start(follower)
+            await until(lambda: states(three)[0].leader == follower)
+            await three.start(leader)
+            await three.in_sync(2)
+            q = await at_leader(three)
+            await q.produce(*[1] * new_records, value=b"new")
+            b = await q.worker()
+            found = await b.drain()
+            await q.produce(1, value=b"new")
+            found += await b.drain()
+            assert found == [(offset, b"new", 1) for offset in range(2, 3 + new_records)]
+            assert await q.start_offset() == 3 + new_records
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])
+@pytest.mark.parametrize("is_tiered", [False, True])
+def test_markers_are_never_delivered_and_aborted_records_only_if_uncommitted(tmp_path, isolation, is_tiered):
+    async def scenario():
+        config = tiered_trio.CONFIG if is_tiered else {}
+        async with table(tmp_path, MemoryStore(), config) as t:
+            for value, producer_id in ((b"aborted", 1), (b"committed", 2), (b"plain", None), (b"aborted", 1)):
+                await t.put(b"k", value, producer_id=producer_id)
+            await t.end_transaction(1, committed=False)
+            await t.put(b"k", b"second", producer_id=1)
+            await t.end_transaction(2, committed=True)
+            await t.end_transaction(1, committed=True)
+            if is_tiered:
+                await t.upload()
+            await t.put(b"k", b"open", producer_id=3)
+            await until(lambda: t.leader.log.start_offset == (8 if is_tiered else 0))
+            q = await at_leader(t.three, 0, isolation_level=isolation)
+            a = await q.worker()
+            first = await a.fetch(max_wait=2000, max_records=2)
+            sent = [header.base_offset for _, header in iter_batches(row(first).records)]
+            assert await a.acknowledge(Ack(sent[0], sent[1])) is ErrorCode.NONE
+            offsets = sent + [delivery.offset for delivery in await a.drain()]
+            waiting = await a.park()
+            await t.end_transaction(3, committed=True)
+            if isolation == "read_committed":
+                assert offsets == [1, 2, 5]
+                assert delivered(await asyncio.wait_for(waiting, 1)) == [(8, b"open", 1)]
+                assert await a.acknowledge(Ack(8, 8)) is ErrorCode.NONE
+            else:
+                assert (offsets, acquired(await waiting)) == ([0, 1, 2, 3, 5, 8], [])
+            assert await q.start_offset() == 10
+
+    run(scenario())
+
+
+def test_compaction_gaps_and_empty_batches_do_not_stall_the_start_offset(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore()) as t:
+            await t.put(b"a", b"old")
+            await t.put(b"b", b"old")
+            q = await at_leader(t.three, 0)
+            a = await q.worker()
+            assert acquired(await a.fetch()) == [(0, 1, 1)]
+            assert await a.acknowledge(Ack(0, 1, RELEASE)) is ErrorCode.NONE
+            await t.put_batch(b"a", b"c", b"b")
+            await t.put(b"c", b"new")
+            await t.clean()
+            found = await a.drain(max_records=2, share_acquire_mode=RECORD_LIMIT)
+            assert [(d.offset, d.delivery_count) for d in found] == [(2, 1), (4, 1), (5, 1), (8, 1)]
+            assert await q.start_offset() == t.leader.high_watermark
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("strategy", "first"), [("earliest", 0), ("by_duration", 17), ("latest", 60)])
+def test_a_new_group_starts_by_its_strategy_and_reads_through_both_tiers(tmp_path, strategy, first):
+    async def scenario():
+        async with trio(tmp_path, bucket=MemoryStore(), **TIERING) as three:
+            await tiered_trio.started(three)
+            await tiered_trio.write(three, 0, 60)
+            leader = await tiered_trio.tiered(three, 40)
+            now_ms = tiered_trio.FIRST_MS + 17 + 90_500
+            leader.open_share_delivery().env.clock = ManualClock(wall_ms=now_ms)
+            q = await at_leader(three, -1, auto_offset_reset=strategy.replace("tion", "tion:PT1M30.5S"))
+            a, reads = await q.worker(), leader.handlers.fetch.remote_reads
+            found = await a.drain(max_records=3)
+            assert [delivery.value for delivery in found] == tiered_trio.texts(first, 60)
+            assert reads.reads <= 6, "one read from the bucket serves several fetches"
+            assert await q.start_offset() == 60
+
+    run(scenario())
