@@ -23,7 +23,7 @@ from tests.harness.share_client import (
 from tests.harness.share_queue import GROUP, queue
 from tests.harness.trio import TOPIC
 
-from strandline_broker.api.share_delivery import cache, sessions
+from strandline_broker.api.share_delivery import cache, operation, sessions
 from strandline_broker.api.share_delivery.leader import VERIFY_INTERVAL_S
 from strandline_broker.cluster import model
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
@@ -292,6 +292,29 @@ async def test_an_idle_share_partition_does_not_outlive_a_reset_or_a_deletion(q)
 
 
 @on_queue()
+async def test_a_joining_member_does_not_hold_up_the_others(q):
+    await q.produce(1, 1)
+    a, b = await q.worker("a"), await q.worker("b")
+    assert acquired(await a.fetch(max_records=1)) == [(0, 0, 1)]
+    q.store.hold(WRITE)
+    joining = await b.park()
+    assert acquired(await a.fetch()) == [(1, 1, 1)]
+    q.store.release()
+    assert acquired(await joining) == []
+
+
+@on_queue()
+async def test_a_fetch_that_only_waited_for_the_lease_returns_even_without_records(q):
+    a, b = await q.worker("a"), await q.worker("b")
+    await asyncio.gather(a.fetch(), b.fetch(), asyncio.sleep(1))
+    await q.produce(1)
+    q.store.hold(WRITE)
+    waiting = [await a.park(max_wait=0), await b.park(max_wait=0)]
+    q.store.release()
+    assert [acquired(await asyncio.wait_for(task, 0.1)) for task in waiting] == [[(0, 0, 1)], []]
+
+
+@on_queue()
 async def test_deleted_records_are_skipped_but_a_lock_on_them_stays_valid(q):
     await q.produce(2, 2, 4)
     a = await q.worker()
@@ -383,5 +406,8 @@ def test_share_partitions_their_ranges_and_session_partitions_are_limited(tmp_pa
             got = [acquired(await a.fetch(max_records=1)) for _ in range(3)]
             assert got == [[(0, 0, 1)], [(1, 1, 1)], []]
             assert acquired(await a.fetch(Ack(0, 1))) == [(2, 2, 1)]
+            monkeypatch.setattr(operation, "MAX_WAITING_ROWS", 0)
+            assert await a.acknowledge(Ack(2, 2)) is ErrorCode.REQUEST_TIMED_OUT
+            assert (await q.start_offset(), q.broker.share_delivery.waiting_rows) == (3, 0)
 
     run(scenario())

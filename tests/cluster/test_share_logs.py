@@ -71,7 +71,6 @@ def test_records_that_take_the_offsets_of_lost_ones_are_delivered(tmp_path, new_
             a = await q.worker()
             assert acquired(await a.fetch()) == [(0, 5, 1)]
             assert await a.acknowledge(Ack(0, 3), Ack(5, 5)) is ErrorCode.NONE
-            # The share coordinator needs two brokers, so the follower returns without reaching the leader.
             await three.crash(leader)
             await three.start(follower)
             await until(lambda: states(three)[0].leader == follower)
@@ -85,6 +84,33 @@ def test_records_that_take_the_offsets_of_lost_ones_are_delivered(tmp_path, new_
             found += await b.drain()
             assert found == [(offset, b"new", 1) for offset in range(2, 3 + new_records)]
             assert await q.start_offset() == 3 + new_records
+
+    run(scenario())
+
+
+def test_records_that_a_returning_leader_never_replicated_are_delivered(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=2, config=UNCLEAN)
+            first = (await three.in_sync(2)).config.broker_id
+            (second,) = set(states(three)[0].replicas) - {first}
+
+            async def hand_over(old, new):
+                await three.crash(old)
+                await three.start(new)
+                await until(lambda: three.leader() is three.brokers[new])
+                return await at_leader(three)
+
+            q = await at_leader(three, 0)
+            await q.produce(2)
+            await three.crash(second)
+            await three.in_sync(1)
+            await q.produce(2, value=b"first")
+            q = await hand_over(first, second)
+            await q.produce(4, value=b"second")
+            assert len(await (await q.worker()).drain()) == 6
+            q = await hand_over(second, first)
+            assert await (await q.worker()).drain() == [(2, b"first", 1), (3, b"first", 1)]
 
     run(scenario())
 

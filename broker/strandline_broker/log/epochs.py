@@ -70,6 +70,12 @@ class LeaderEpochs:
         after = bisect_right(self._entries, offset, key=lambda entry: entry[1])
         return self._entries[after - 1][0] if after else UNDEFINED_EPOCH
 
+    def entry_of(self, offset: int) -> tuple[int, int]:
+        """Return the (epoch, start offset) that contains `offset`, the first one for an earlier offset, or (-1, -1)."""
+        if not self._entries:
+            return UNDEFINED_EPOCH, UNDEFINED_OFFSET
+        return self._entries[max(bisect_right(self._entries, offset, key=lambda entry: entry[1]) - 1, 0)]
+
     def truncate_from_end(self, end_offset: int) -> None:
         """Drop epochs that start at or above `end_offset`."""
         if self._entries and self._entries[-1][1] >= end_offset:

@@ -48,6 +48,9 @@ _EQUAL_BYTES: Final = re.compile(rb"(.)\1*", re.DOTALL)
 _END: Final = attrgetter("end")
 _MAX_INT32: Final = (1 << 31) - 1
 
+EpochLookup = Callable[[int], tuple[int, int]]
+"""Returns the leader epoch of the record at an offset, and the first offset of that epoch."""
+
 
 class AcknowledgeType(IntEnum):
     """What a member reports about an offset. GAP means that the offset has no record."""
@@ -137,7 +140,7 @@ class SharePartition:
         self, stored: ShareState, *, delivery_limit: int, max_in_flight: int, counters: DeliveryCounters
     ) -> None:
         """Continue from a stored state, which must have a start offset."""
-        self._stored = stored._replace(batches=())
+        self._state_epoch, self._generation = stored.state_epoch, stored.generation
         self._delivery_limit = delivery_limit
         self._isolate_from = max(2, math.ceil(delivery_limit / 2))
         self._max_in_flight = max_in_flight
@@ -321,8 +324,8 @@ class SharePartition:
 
     # -- storing -------------------------------------------------------------------------------------------------------
 
-    def begin_update(self, epoch_at: Callable[[int], int]) -> ShareState:
-        """Return an update with all pending changes. `epoch_at` returns the leader epoch of the record at an offset."""
+    def begin_update(self, epoch_at: EpochLookup) -> ShareState:
+        """Return an update with all pending changes."""
         self._next_version += 1
         start_offset, complete_count = self._done_until(), 0
         batches: list[StateBatch] = []
@@ -334,12 +337,11 @@ class SharePartition:
                 if batches and batches[-1][1:] == (first - 1, state, count):
                     first = batches.pop().first_offset
                 batches.append(StateBatch(first, entry.end - 1, state, count))
-        return self._stored._replace(
-            start_offset=start_offset,
-            record_epoch=epoch_at(self._described_end - 1),
-            delivery_complete_count=min(complete_count, _MAX_INT32),
-            batches=batches,
-        )
+        epoch, epoch_start = epoch_at(self._described_end - 1)
+        return ShareState(
+            self._state_epoch, start_offset, epoch, min(complete_count, _MAX_INT32), batches, self._generation,
+            epoch_start,
+        )  # fmt: skip
 
     def commit_update(self, update: ShareState) -> None:
         """Note that the latest result of `begin_update` is committed."""
@@ -441,7 +443,7 @@ def described_end(state: ShareState) -> int:
     return state.batches[-1].last_offset + 1 if state.batches else state.start_offset
 
 
-def truncated(state: ShareState, end: int, epoch_at: Callable[[int], int]) -> ShareState:
+def truncated(state: ShareState, end: int, epoch_at: EpochLookup) -> ShareState:
     """Return a stored state without the offsets from `end` on."""
     batches = [
         batch._replace(last_offset=min(batch.last_offset, end - 1))
@@ -450,7 +452,9 @@ def truncated(state: ShareState, end: int, epoch_at: Callable[[int], int]) -> Sh
     ]
     complete_count = sum(last - first + 1 for first, last, kind, _ in batches if kind >= _ACKNOWLEDGED)
     kept = state._replace(start_offset=min(state.start_offset, end), batches=batches)
+    epoch, epoch_start = epoch_at(described_end(kept) - 1)
     return kept._replace(
-        record_epoch=epoch_at(described_end(kept) - 1),
+        record_epoch=epoch,
+        record_epoch_start=epoch_start,
         delivery_complete_count=min(complete_count, _MAX_INT32),
     )

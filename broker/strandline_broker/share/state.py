@@ -52,7 +52,8 @@ class ShareState(NamedTuple):
     from `start_offset` on. `state_epoch` rises whenever the group coordinator initializes the state again.
 
     `record_epoch` is the leader epoch of the highest record that the state describes, or UNSET. A new leader uses it to
-    detect that this record was truncated, even if a new record has taken its offset.
+    detect that this record was truncated, even if a new record has taken its offset. `record_epoch_start` is the first
+    offset of that epoch, or UNSET. A log that lacks the whole epoch has other records from that offset on.
 
     `generation` is a random number that changes whenever progress is discarded. An update repeats the generation that its
     leader read, because the state epochs of a recreated or restored group start again.
@@ -64,6 +65,7 @@ class ShareState(NamedTuple):
     delivery_complete_count: int
     batches: Sequence[StateBatch]
     generation: int = UNSET
+    record_epoch_start: int = UNSET
 
 
 class ShareSummary(NamedTuple):

@@ -57,7 +57,7 @@ def load(start=0, batches=(), limit=LIMIT, window=WINDOW):
 
 
 def commit(partition):
-    update = partition.begin_update(lambda offset: 0)
+    update = partition.begin_update(lambda offset: (0, 0))
     partition.commit_update(update)
     return update
 
@@ -206,7 +206,7 @@ class AgainstRecords(RuleBasedStateMachine):
     @rule(at_once=st.booleans())
     def begin_write(self, at_once):
         self.writes += 1
-        self.update = update = self.partition.begin_update(lambda offset: 0)
+        self.update = update = self.partition.begin_update(lambda offset: (0, 0))
         unfinished = [offset for offset, record in self.records.items() if record.state <= ACQUIRED]
         assert update.start_offset == min(unfinished, default=self.end)
         rest = {offset: record for offset, record in self.records.items() if offset >= update.start_offset}
@@ -310,7 +310,7 @@ def test_malformed_acknowledgements_are_rejected(batches) -> None:
 
 def test_truncation_cuts_the_batches_and_then_the_start_offset() -> None:
     state = ShareState(1, 10, 7, 9, [StateBatch(12, 19, ACKNOWLEDGED, 1), StateBatch(30, 30, ARCHIVED, 2)])
-    assert truncated(state, 15, lambda at: at) == ShareState(
+    assert truncated(state, 15, lambda at: (at, -1)) == ShareState(
         1, 10, 14, 3, [StateBatch(12, 14, ACKNOWLEDGED, 1)]
     )
-    assert truncated(state, 4, lambda at: at) == ShareState(1, 4, 3, 0, [])
+    assert truncated(state, 4, lambda at: (at, -1)) == ShareState(1, 4, 3, 0, [])

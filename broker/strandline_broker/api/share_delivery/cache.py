@@ -40,8 +40,8 @@ class SharePartitions:
             raise not_acquired()
         return leader
 
-    def add_session(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
-        """Return a share partition that now counts one more session, and load it if necessary. Raises KafkaError."""
+    def get_or_load(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
+        """Return a share partition, to which the caller must add a session at once. Raises KafkaError."""
         leader = self._leaders.get((group_id, name))
         if leader is None or not leader.is_current:
             if leader is not None:
@@ -55,7 +55,6 @@ class SharePartitions:
                 )
             key = SharePartitionKey(group_id, UUID(bytes=name[0]), name[1])
             leader = self._leaders[group_id, name] = SharePartitionLeader(key, partition, self._env, self)
-        leader.add_session()
         return leader
 
     def _led_partition(self, name: TopicIdPartition) -> Partition:

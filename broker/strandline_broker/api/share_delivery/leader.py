@@ -1,6 +1,6 @@
 """Runs one share partition on its leader: loads it, stores its changes, expires its locks and wakes its fetches.
 
-    loading ──▶ serving ◀──▶ verifying (a session was added), or failing (a call failed and is retried)
+    loading ──▶ serving ◀──▶ failing: a call failed and is retried
        └───────────┴──▶ closed: leadership ended, the stored state was reset, or nothing uses the share partition
 
 At most one call to the share coordinator is in flight, so the acknowledgements that arrive meanwhile share the next write.
@@ -121,26 +121,26 @@ class SharePartitionLeader:
         self._pause: asyncio.TimerHandle | None = None
         self._is_calling = False
         self._loading: asyncio.Task[None] | None = None
-        # The number of added sessions, and how many of them a load or a write has covered.
-        self._additions = self._verified_additions = 0
+        # How many sessions were ever added, and how many of them a load or a write has covered.
+        self._added_sessions = self._verified_sessions = 0
 
     @property
     def is_current(self) -> bool:
         """Whether this broker still leads the partition as it did when the share partition was created."""
         return not self.is_closed and self.partition.leadership is self._leadership
 
-    @property
-    def is_serving(self) -> bool:
-        """Whether the state is loaded and known to be the stored one."""
-        return self._state is not None and self.error is None and self._verified_additions == self._additions
+    def serves(self, session_number: int) -> bool:
+        """Return whether the state is loaded, and was still the stored one after a session was added."""
+        return self._state is not None and self.error is None and session_number <= self._verified_sessions
 
     # -- sessions and waiting fetches ----------------------------------------------------------------------------------
 
-    def add_session(self) -> None:
-        """Count a session. Its group's offsets may have been reset, so nothing is delivered until that is ruled out."""
+    def add_session(self) -> int:
+        """Count a session and return its number. It gets no records until a reset of the group's offsets is ruled out."""
         self._session_count += 1
-        self._additions += 1
+        self._added_sessions += 1
         self._proceed()
+        return self._added_sessions
 
     def remove_session(self, member_id: str | None) -> None:
         """Stop counting a session. If `member_id` is given, the session has ended and its records are released."""
@@ -186,7 +186,7 @@ class SharePartitionLeader:
     def next_offset(self, *, committed: bool) -> int | None:
         """Return the first offset that a fetch could acquire, or None. Offsets below the log start are archived first."""
         state, partition = self._state, self.partition
-        if state is None or not self.is_serving:
+        if state is None:
             return None
         log_start = partition.log.start_offset if partition.tier is None else partition.tier.readable_from
         if log_start > state.start_offset:
@@ -294,7 +294,7 @@ class SharePartitionLeader:
         elif is_unused:
             if state.next_lock_deadline() is None:
                 self.close(None)
-        elif self._wants_lease or not self.is_serving:
+        elif self._wants_lease or not self.serves(self._added_sessions):
             self._write(state)
 
     def _count_ranges(self) -> None:
@@ -320,7 +320,7 @@ class SharePartitionLeader:
             max_in_flight=env.config.group_share_partition_max_record_locks,
             counters=env.counters,
         )
-        self._lease_end, self._verified_additions = started_at + LEASE_S, self._additions
+        self._lease_end, self._verified_sessions = started_at + LEASE_S, self._added_sessions
 
     def _loaded(self, call: asyncio.Future[None]) -> None:
         if self._finish_call(call):
@@ -336,30 +336,31 @@ class SharePartitionLeader:
         if not self.is_current:
             self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))  # the log may have been truncated since
             return
-        update = state.begin_update(self.partition.epoch_at)
+        update = state.begin_update(self.partition.log.epochs.entry_of)
         self._writing, self._unwritten = self._unwritten, []
         self._is_calling = True
         call = asyncio.ensure_future(self._env.store.write(self.key, self._leader_epoch, update))
-        call.add_done_callback(partial(self._written, state, update, now, self._additions))
+        call.add_done_callback(partial(self._written, state, update, now, self._added_sessions))
 
     def _written(
         self,
         state: SharePartition,
         update: ShareState,
         started_at: float,
-        additions: int,
+        added_sessions: int,
         call: asyncio.Future[None],
     ) -> None:
-        was_serving = self.is_serving
+        # Fetches may be waiting for this write itself, even if no record is left for them.
+        is_awaited = self._wants_lease or not self.serves(added_sessions)
         if not self._finish_call(call):
             return
         state.commit_update(update)
         self._count_ranges()
-        self._lease_end, self._verified_additions = started_at + LEASE_S, additions
+        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
         self._wants_lease = False  # the fetches that the new lease does not cover request another
         confirmations, self._writing = self._writing, []
         # Fetches that were already waiting get records before the fetches that carried these acknowledgements.
-        self._wake(everyone=not was_serving)
+        self._wake(everyone=is_awaited)
         for confirm in confirmations:
             confirm(None)
         self._proceed()

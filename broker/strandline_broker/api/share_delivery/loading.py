@@ -33,7 +33,8 @@ async def begin_state(
     """Choose the start offset of a new state by `share.auto.offset.reset`, and store it. Raises KafkaError."""
     offset = await _reset_offset(partition, strategy, now_ms)
     partition.check_leader(leader_epoch)
-    state = state._replace(start_offset=offset, record_epoch=partition.epoch_at(offset - 1))
+    epoch, epoch_start = partition.log.epochs.entry_of(offset - 1)
+    state = state._replace(start_offset=offset, record_epoch=epoch, record_epoch_start=epoch_start)
     await store.write(key, leader_epoch, state)
     return state
 
@@ -68,6 +69,9 @@ async def undo_truncated(
         epoch, end = partition.epoch_end_offset(state.record_epoch)
         if epoch < 0:
             end = partition.log_start_offset  # the state describes a later epoch than the log has
+        elif epoch < state.record_epoch and state.record_epoch_start != UNSET:
+            # The log may have records of its earlier epoch that the missing epoch had replaced.
+            end = min(end, state.record_epoch_start)
     if end >= described_end(state):
         return state
     logger.warning(
@@ -75,6 +79,6 @@ async def undo_truncated(
         "the group continues there",
         partition, quoted(key.group_id), described_end(state), end,
     )  # fmt: skip
-    state = truncated(state, end, partition.epoch_at)
+    state = truncated(state, end, partition.log.epochs.entry_of)
     await store.write(key, leader_epoch, state, replace=True)
     return state

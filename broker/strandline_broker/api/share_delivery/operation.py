@@ -17,6 +17,7 @@ from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC
 from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import Pending
 from strandline_broker.share.partition import Demand, check_acknowledgements
 from strandline_broker.wire.share import PartitionResult, ShareResponse
@@ -39,6 +40,9 @@ if TYPE_CHECKING:
 RECORD_LIMIT_MODE: Final = 1
 LOAD_WAIT_S: Final = 5.0
 """How long a fetch waits for the share coordinator, if its own maximum wait is shorter."""
+MAX_WAITING_ROWS: Final = 200_000
+"""Most acknowledgement results in all waiting requests. A further request does not wait for its confirmations."""
+_UNCONFIRMED: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The acknowledgements are not committed yet.")
 _NONE_DENIED: Final[Mapping[TopicKey, KafkaError]] = {}
 
 
@@ -64,7 +68,7 @@ class ShareOperation(Pending):
         max_wait_ms = min(request.max_wait_ms, service.env.config.request_timeout_max_ms)
         self._deadline = self._arrived_at + max_wait_ms / 1000
         self._session: ShareSession
-        self._request_count = self._lock_duration_ms = self._unconfirmed = 0
+        self._request_count = self._lock_duration_ms = self._unconfirmed = self._waiting_rows = 0
         self._is_committed_only = self._is_overdue = self._is_finished = self._is_parked = False
         self._may_wait_for_load, self._has_new_error = True, False
         self._results: dict[TopicIdPartition, PartitionResult] = {}
@@ -77,13 +81,19 @@ class ShareOperation(Pending):
         self._session, self._request_count = session, session.request_count
         configs = env.group_configs(session.group_id)
         self._is_committed_only = configs.get("share.isolation.level") == "read_committed"
-        self._lock_duration_ms = int(
-            configs.get("share.record.lock.duration.ms") or env.config.group_share_record_lock_duration_ms
+        duration = configs.get("share.record.lock.duration.ms", "")
+        self._lock_duration_ms = (
+            int(duration) if duration.isdecimal() else env.config.group_share_record_lock_duration_ms
         )
         self._acknowledge()
         if self._request.session_epoch == FINAL_EPOCH:
             self._service.sessions.close(session)
-        if not self._unconfirmed:
+        if self._service.waiting_rows + len(self._results) > MAX_WAITING_ROWS:
+            note_reached(
+                "share_waiting_rows", f"waiting share requests have {self._service.waiting_rows} results"
+            )
+            self._finish()
+        elif not self._unconfirmed:
             self.retry()
         return self._result()
 
@@ -91,7 +101,6 @@ class ShareOperation(Pending):
         """Return an error response. At the session limit it is delayed, as in Kafka, because clients retry at once."""
         response = ShareResponse({}, error=error)
         if error.code is ErrorCode.SHARE_SESSION_LIMIT_REACHED:
-            self._request.partitions.clear()
             self._timer = self._loop.call_at(self._deadline, self._respond, response)
         else:
             self._respond(response)
@@ -100,7 +109,10 @@ class ShareOperation(Pending):
     def _result(self) -> Response | Pending:
         if self.response is not None:
             return self.response
-        self._is_parked = True
+        # A waiting request keeps no memory for what it has applied.
+        self._request = self._request._replace(partitions={}, forgotten=())
+        self._is_parked, self._waiting_rows = True, len(self._results)
+        self._service.waiting_rows += self._waiting_rows
         self._service.waiting[self._connection] = self._stop_waiting
         return self
 
@@ -135,10 +147,11 @@ class ShareOperation(Pending):
                 check_acknowledgements(batches, may_renew=request.is_renewal)
                 leader = self._service.partitions.get(session.group_id, name)
                 confirm = partial(self._confirmed, row)
-                self._unconfirmed += leader.acknowledge(session.member_id, batches, renewed_deadline, confirm)
+                if leader.acknowledge(session.member_id, batches, renewed_deadline, confirm):
+                    row.acknowledge_error = _UNCONFIRMED
+                    self._unconfirmed += 1
             except KafkaError as error:
                 row.acknowledge_error = error.with_traceback(None)
-        request.partitions.clear()  # a waiting request keeps no memory for its acknowledgements
 
     def _confirmed(self, row: PartitionResult, error: KafkaError | None) -> None:
         row.acknowledge_error = error
@@ -220,8 +233,9 @@ class ShareOperation(Pending):
             raise denial
         if leader is not None and leader.is_closed and leader.error is not None:
             raise KafkaError(leader.error.code, leader.error.message)
-        entry.leader = self._service.partitions.add_session(self._session.group_id, name)
-        return entry.leader
+        leader = self._service.partitions.get_or_load(self._session.group_id, name)
+        entry.attach(leader)
+        return leader
 
     def _fail(self, name: TopicIdPartition, error: KafkaError) -> None:
         """Set the fetch error of a partition. An error that the member already knows does not end the wait."""
@@ -249,9 +263,11 @@ class ShareOperation(Pending):
         )
         byte_count, awaits_coordinator = 0, False
         for name, leader in leaders.items():
+            if not self._session.partitions[name].is_served:
+                awaits_coordinator = True
+                continue
             offset = leader.next_offset(committed=committed)
             if offset is None or not service.partitions.has_room(leader, offset):
-                awaits_coordinator = awaits_coordinator or not leader.is_serving
                 continue
             if not leader.request_lease(self._arrived_at):
                 awaits_coordinator = True
@@ -312,7 +328,7 @@ class ShareOperation(Pending):
         is_bucket_failing = self._service.env.remote_reads.is_failing
         for name, leader in leaders.items():
             tier = leader.partition.tier
-            if not leader.is_serving:
+            if not self._session.partitions[name].is_served:
                 # The Java consumer fails on coordinator errors in this field, but retries after this one.
                 message = (
                     f"The state of the share partition is not available: {leader.error or 'it is loading'}"
@@ -346,7 +362,7 @@ class ShareOperation(Pending):
         service, partitions = self._service, self._session.partitions
         if self._request.session_epoch == INITIAL_EPOCH:
             for name, entry in partitions.items():
-                if entry.leader is not None and entry.leader.is_serving:
+                if entry.is_served:
                     self._row(name)
         leader_ids = set()
         for name, row in self._results.items():
@@ -376,6 +392,8 @@ class ShareOperation(Pending):
         self._is_finished = True
         if self._is_parked:
             self._service.waiting.pop(self._connection, None)
+            self._service.waiting_rows -= self._waiting_rows
+        self._results, self._waiting_rows = {}, 0
         for leader in self._watched:
             leader.remove_waiter(self)
         if self._timer is not None:

@@ -53,6 +53,7 @@ class ShareDelivery:
         self.partitions = SharePartitions(replicas, self.env)
         self.waiting: dict[Connection, Callable[[], None]] = {}
         """For each connection with an unfinished request, a function that abandons the request."""
+        self.waiting_rows = 0
 
     def admit(self, connection: Connection, request: ShareRequest) -> tuple[str, str]:
         """Return the group id and member id of a request that may be served. Raises KafkaError."""

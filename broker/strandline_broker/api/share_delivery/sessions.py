@@ -32,11 +32,21 @@ _MAX_EPOCH: Final = (1 << 31) - 1
 class SessionPartition:
     """A partition of a session. `reported` is the fetch error that the member last got for it."""
 
-    __slots__ = ("leader", "reported")
+    __slots__ = ("leader", "number", "reported")
 
     def __init__(self) -> None:
         self.leader: SharePartitionLeader | None = None
+        self.number = 0
         self.reported: ErrorCode | None = None
+
+    @property
+    def is_served(self) -> bool:
+        """Whether the share partition may deliver records to this session."""
+        return self.leader is not None and self.leader.serves(self.number)
+
+    def attach(self, leader: SharePartitionLeader) -> None:
+        """Start using a share partition."""
+        self.leader, self.number = leader, leader.add_session()
 
     def detach(self, releasing_member_id: str | None = None) -> None:
         """Stop using the share partition, and release the records of the given member."""

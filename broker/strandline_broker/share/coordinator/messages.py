@@ -50,8 +50,8 @@ _STATE = struct.Struct(">iq")  # state epoch, start offset
 _SUMMARY = struct.Struct(">iiq")  # state epoch, leader epoch, start offset
 # The contents of the tagged field.
 _ORDER = struct.Struct(">iqq")
-_UPDATE = struct.Struct(">iq?")  # record epoch, generation, replace
-_DETAILS = struct.Struct(">iqi")  # record epoch, generation, delivery complete count
+_UPDATE = struct.Struct(">iqq?")  # record epoch, its start offset, generation, replace
+_DETAILS = struct.Struct(">iqqi")  # record epoch, its start offset, generation, delivery complete count
 
 _NO_TAGS: Final = b"\x00"
 _ONE_TAG: Final = b"\x01" + p.encode_uvarint(EXTENSION_TAG)
@@ -160,7 +160,9 @@ def _encode_operation(operation: Operation) -> bytes:
             _WRITE.pack(partition, state.state_epoch, leader_epoch, state.start_offset)
             + p.INT32.pack(UNSET)  # the coordinator counts the completed deliveries
             + encode_batches(state.batches)
-            + _encode_extension(_UPDATE, state.record_epoch, state.generation, replace)
+            + _encode_extension(
+                _UPDATE, state.record_epoch, state.record_epoch_start, state.generation, replace
+            )
         )
     if api is INITIALIZE:
         fields = _INITIALIZE.pack(partition, state.state_epoch, state.start_offset)
@@ -178,8 +180,8 @@ def _read_operation(
         _, state_epoch, leader_epoch, start_offset = _WRITE.unpack_from(data, position)
         batches, position = read_batches(data, position + _WRITE.size + (4 if version else 0))
         values, position = _read_extension(_UPDATE, data, position)
-        record_epoch, generation, replace = values or (UNSET, UNSET, False)
-        update = ShareState(state_epoch, start_offset, record_epoch, UNSET, batches, generation)
+        record_epoch, epoch_start, generation, replace = values or (UNSET, UNSET, UNSET, False)
+        update = ShareState(state_epoch, start_offset, record_epoch, UNSET, batches, generation, epoch_start)
         return Operation(api, key, leader_epoch, update, replace), position
     if api is READ or api is SUMMARIZE:
         _, leader_epoch = _READ.unpack_from(data, position)
@@ -210,7 +212,11 @@ def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
     if stored is _UNINITIALIZED:
         return row + _NO_TAGS
     return row + _encode_extension(
-        _DETAILS, state.record_epoch, state.generation, state.delivery_complete_count
+        _DETAILS,
+        state.record_epoch,
+        state.record_epoch_start,
+        state.generation,
+        state.delivery_complete_count,
     )
 
 
@@ -232,7 +238,9 @@ def _read_result(
     if code:
         result = KafkaError(_ERRORS.get(code, ErrorCode.UNKNOWN_SERVER_ERROR), message or "")
     elif values is not None:
-        record_epoch, generation, complete_count = values
-        state = ShareState(state_epoch, start_offset, record_epoch, complete_count, batches, generation)
+        record_epoch, epoch_start, generation, complete_count = values
+        state = ShareState(
+            state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start
+        )
         result = Stored(state, leader_epoch)
     return (topic_id, partition, result), position

@@ -146,10 +146,10 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
     _check_update(update)
     if not operation.replace:
         start_offset = max(old.start_offset, update.start_offset)
-        record_epoch = max(old.record_epoch, update.record_epoch)
+        latest = old if old.record_epoch > update.record_epoch else update
         batches = combine((*old.batches, *update.batches), start_offset)
     elif leader_epoch > writer_epoch:
-        start_offset, record_epoch = update.start_offset, update.record_epoch
+        start_offset, latest = update.start_offset, update
         batches = combine(update.batches, start_offset)
     else:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "this leader epoch has already written the state")
@@ -160,7 +160,10 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
             f"a share partition has more than {MAX_BATCHES} ranges of records in different states",
         )
     complete_count = UNSET if start_offset == UNSET else _count_complete(batches)
-    state = ShareState(old.state_epoch, start_offset, record_epoch, complete_count, batches, old.generation)
+    state = ShareState(
+        old.state_epoch, start_offset, latest.record_epoch, complete_count, batches, old.generation,
+        latest.record_epoch_start,
+    )  # fmt: skip
     return Stored(state, max(highest_epoch, leader_epoch), max(writer_epoch, leader_epoch), order)
 
 

@@ -26,8 +26,8 @@ _KEY_TAIL = struct.Struct(">16si")
 _HEAD = struct.Struct(">hiiiqqq")
 # first offset, last offset, state, delivery count, no tagged fields
 _BATCH = struct.Struct(">qqbhx")
-# record epoch, generation, writer epoch, order
-_EXTENSION = struct.Struct(">iqiiqq")
+# record epoch, its start offset, generation, writer epoch, order
+_EXTENSION = struct.Struct(">iqqiiqq")
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
 _EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG) + p.encode_uvarint(_EXTENSION.size)
 _STATES: Final = {int(state): state for state in DeliveryState}
@@ -60,7 +60,13 @@ def encode_value(stored: Stored, now_ms: int) -> bytes:
             _COUNT_HEAD,
             p.INT32.pack(state.delivery_complete_count),
             _EXTENSION_HEAD,
-            _EXTENSION.pack(state.record_epoch, state.generation, stored.writer_epoch, *stored.order),
+            _EXTENSION.pack(
+                state.record_epoch,
+                state.record_epoch_start,
+                state.generation,
+                stored.writer_epoch,
+                *stored.order,
+            ),
         )
     )
 
@@ -74,14 +80,16 @@ def decode_value(data: bytes) -> Stored:
         batches, position = read_batches(data, _HEAD.size)
         tags, _ = p.read_tagged_fields(data, position)
         complete_count = p.INT32.unpack(tags[0])[0] if 0 in tags else UNSET
-        record_epoch, generation, writer_epoch, *order = (
+        record_epoch, epoch_start, generation, writer_epoch, *order = (
             _EXTENSION.unpack_from(tags[EXTENSION_TAG])
             if EXTENSION_TAG in tags
-            else (UNSET, UNSET, UNSET, *NO_ORDER)
+            else (UNSET, UNSET, UNSET, UNSET, *NO_ORDER)
         )
     except p.MALFORMED as error:
         raise DecodeError(f"malformed ShareSnapshotValue: {error}") from error
-    state = ShareState(state_epoch, start_offset, record_epoch, complete_count, batches, generation)
+    state = ShareState(
+        state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start
+    )
     return Stored(state, leader_epoch, writer_epoch, Order(*order))
 
 
