@@ -29,10 +29,11 @@ from strandline_broker.cluster import model
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import AclRule, Operation, Permission, ResourceType
+from strandline_broker.server import registration
 from strandline_broker.share.coordinator.operations import READ, WRITE
 from strandline_broker.share.state import UNSET, DeliveryState, StateBatch
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.batch import MAGIC_OFFSET, iter_batches
 
 NONE, UNAVAILABLE = ErrorCode.NONE, ErrorCode.COORDINATOR_NOT_AVAILABLE
 SHORT_LOCKS = {"group_share_record_lock_duration_ms": "2000"}
@@ -410,4 +411,27 @@ def test_share_partitions_their_ranges_and_session_partitions_are_limited(tmp_pa
             assert await a.acknowledge(Ack(2, 2)) is ErrorCode.REQUEST_TIMED_OUT
             assert (await q.start_offset(), q.broker.share_delivery.waiting_rows) == (3, 0)
 
+    run(scenario())
+
+
+@on_queue()
+async def test_records_before_a_corrupt_batch_are_delivered_and_the_batch_is_not_skipped(q):
+    await q.produce(1, 1, 1)
+    segment = q.broker.partition(TOPIC, 0).log.active
+    segment.file.pwrite(b"\x07", segment.position_of(1) + MAGIC_OFFSET)
+    a = await q.worker()
+    assert acquired(await a.fetch()) == [(0, 0, 1)]
+    response = await a.fetch(Ack(0, 0), max_wait=60_000)
+    assert (ack_errors(response), row(response).error_code) == ([NONE], ErrorCode.CORRUPT_MESSAGE)
+    assert await q.start_offset() == 1
+
+
+def test_both_apis_are_off_while_a_broker_has_an_older_format(tmp_path, monkeypatch):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            a = await q.worker()
+            assert (await a.fetch()).error_code is ErrorCode.UNSUPPORTED_VERSION
+            assert (await a.member.acknowledge(a.client, {})).error_code is ErrorCode.UNSUPPORTED_VERSION
+
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 4)
     run(scenario())

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from tests.harness import tiered_trio
 from tests.harness.compacted_trio import table
+from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.raw_client import row
@@ -184,5 +185,23 @@ def test_a_new_group_starts_by_its_strategy_and_reads_through_both_tiers(tmp_pat
             assert [delivery.value for delivery in found] == tiered_trio.texts(first, 60)
             assert reads.reads <= 6, "one read from the bucket serves several fetches"
             assert await q.start_offset() == 60
+
+    run(scenario())
+
+
+def test_a_bucket_outage_is_reported_and_skips_nothing(tmp_path):
+    async def scenario():
+        bucket = FaultyStore(MemoryStore())
+        async with trio(tmp_path, bucket=bucket, **TIERING) as three:
+            await tiered_trio.started(three)
+            await tiered_trio.write(three, 0, 30)
+            await tiered_trio.tiered(three, 20)
+            a = await (await at_leader(three, 0)).worker()
+            bucket.plan = tiered_trio.Away()
+            responses = [await a.fetch(max_wait=8000) for _ in range(12)]
+            assert not any(map(acquired, responses))
+            assert row(responses[-1]).error_code is ErrorCode.KAFKA_STORAGE_ERROR
+            bucket.plan = None
+            assert [delivery.value for delivery in await a.drain()] == tiered_trio.texts(0, 30)
 
     run(scenario())

@@ -304,7 +304,7 @@ class SharePartitionLeader:
 
     async def _load(self) -> None:
         env, key, partition, epoch = self._env, self.key, self.partition, self._leader_epoch
-        started_at = env.loop.time()
+        started_at, added_sessions = env.loop.time(), self._added_sessions
         stored = await env.store.read(key, epoch)
         if stored.start_offset == UNSET:
             strategy = env.group_configs(key.group_id).get("share.auto.offset.reset", "latest")
@@ -320,7 +320,7 @@ class SharePartitionLeader:
             max_in_flight=env.config.group_share_partition_max_record_locks,
             counters=env.counters,
         )
-        self._lease_end, self._verified_sessions = started_at + LEASE_S, self._added_sessions
+        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
 
     def _loaded(self, call: asyncio.Future[None]) -> None:
         if self._finish_call(call):
