@@ -35,7 +35,7 @@ _OBJECT = rf"(?P<offset>[0-9]{{20}})-(?P<epoch>[0-9]{{10}})-(?P<uuid>{_UUID})"
 MANIFESTS = "manifests/"
 """Prefix of the manifests and claims within a partition."""
 OFFSETS = "offsets/"
-"""Prefix of the offsets snapshots within a partition of `__consumer_offsets`."""
+"""Prefix of the offsets snapshots within a partition of `__consumer_offsets` or `__share_group_state`."""
 TOPIC_MANIFESTS = "topic/"
 """Prefix of the topic manifests within a topic."""
 
@@ -93,7 +93,7 @@ class ClaimName(NamedTuple):
 
 
 class OffsetsName(NamedTuple):
-    """A snapshot of the group offsets in one partition of `__consumer_offsets`. The greatest name is authoritative."""
+    """A snapshot of the group offsets in one partition of an internal topic. The greatest name is authoritative."""
 
     leader_epoch: int
     sequence: int

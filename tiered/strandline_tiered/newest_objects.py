@@ -94,7 +94,7 @@ async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
 
 
 async def load_newest_offsets(store: ObjectStore, keys: PartitionKeys) -> OffsetsSnapshot | None:
-    """Return the newest snapshot of a partition of `__consumer_offsets`, or None if there is none.
+    """Return the newest snapshot of group offsets in a partition of an internal topic, or None if there is none.
 
     Raises FormatError with the key if the newest snapshot is unreadable. There is no fallback to an older snapshot,
     because consumers would reprocess records. Also raises Rejected, Unavailable.

@@ -3,6 +3,8 @@
 The records of `__consumer_offsets` are not uploaded. Instead, the coordinator of each partition periodically
 writes a snapshot under its leader epoch and the next sequence. A snapshot is taken at the last stable offset, so it
 excludes open transactions. Each snapshot is complete, and the greatest (epoch, sequence) is authoritative.
+
+The partitions of `__share_group_state` have the same snapshots, with start offsets, and with topic ids in place of names.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ Groups: TypeAlias = Mapping[str, Mapping[TopicPartition, CommittedOffset]]
 
 @dataclass(frozen=True, slots=True)
 class OffsetsSnapshot:
-    """Offsets of the groups of one partition of `__consumer_offsets`.
+    """Offsets of the groups of one partition of an internal topic.
 
     `end_offset` is the offset in that partition at which the snapshot was taken. `written_at_ms` is informational.
     """

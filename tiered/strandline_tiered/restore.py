@@ -247,11 +247,7 @@ class BucketRestore:
                     (partition.keys.key(partition.manifest.name), *partition.pages),
                     (copy.target for copy in partition.copies),
                 )
-        if offsets.keys is not None:
-            wanted.update(
-                offsets.keys.partition(snapshot.partition).key(snapshot.name)
-                for snapshot in offsets.snapshots
-            )
+        wanted.update(key for key, _ in offsets.objects())
         keys = [
             info.key async for info in self._store.list(cluster_prefix(cluster_id)) if info.key not in wanted
         ]
@@ -259,11 +255,7 @@ class BucketRestore:
 
     async def offsets(self, plan: OffsetsPlan) -> None:
         """Write the snapshots of group offsets. Raises Rejected, Unavailable."""
-        if plan.keys is None:
-            return
-        topic: TopicKeys = plan.keys
-        for snapshot in plan.snapshots:
-            key = topic.partition(snapshot.partition).key(snapshot.name)
+        for key, snapshot in plan.objects():
             await self._store.put(key, (encode_offsets(snapshot),))
 
     async def _partition(self, plan: PartitionPlan, done: list[Entry]) -> None:

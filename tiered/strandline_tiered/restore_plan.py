@@ -12,12 +12,14 @@ writes different content under the same key (invariant 4).
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
+- The start offsets of share groups are clamped in the same way. They are dropped if their topic gets a new id.
 - Commit timestamps are advanced to the creation time of the new cluster. Otherwise groups that were inactive for longer
   than `offsets.retention.minutes` would lose their offsets immediately.
 """
 
 from __future__ import annotations
 
+import base64
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -40,14 +42,17 @@ from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot,
 from strandline_tiered.topic_manifest import FINAL, TopicManifest
 
 CONSUMER_OFFSETS = "__consumer_offsets"
-INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, "__transaction_state", "__share_group_state"))
-"""Topics that a cluster creates itself. Only the committed offsets in them are restored."""
+SHARE_GROUP_STATE = "__share_group_state"
+INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, "__transaction_state", SHARE_GROUP_STATE))
+"""Topics that a cluster creates itself."""
+SNAPSHOT_TOPICS = frozenset((CONSUMER_OFFSETS, SHARE_GROUP_STATE))
+"""The internal topics whose offsets are restored."""
 TIERING = "remote.storage.enable"
 DELETED = "it is deleted"
 """The reason for skipping a topic with a tombstone."""
 
 DEFAULT_PARTITIONS = 50
-"""The default of `offsets.topic.num.partitions`, used if `__consumer_offsets` has no topic manifest."""
+"""The default partition count of the internal topics, used if one has no topic manifest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,10 +244,10 @@ def _selection_problems(
     found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice
 ) -> Iterator[str]:
     """Yield why a named topic would not be restored, or why no topic would."""
-    restored = {CONSUMER_OFFSETS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
+    restored = {*SNAPSHOT_TOPICS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
     for name in sorted(choice.topics - restored):
         matches = [topic for topic in found if name in (topic.keys.topic, topic.label)]
-        if not matches or matches[0].keys.topic == CONSUMER_OFFSETS:
+        if not matches or matches[0].keys.topic in SNAPSHOT_TOPICS:
             continue
         if matches[0].keys.topic in INTERNAL_TOPICS:
             yield f"topic {name} is internal and cannot be restored"
@@ -362,7 +367,8 @@ class GroupReport:
 class OffsetsPlan:
     """The plan for `__consumer_offsets`. `keys` is None if the bucket has no objects of that topic.
 
-    `snapshots` has one snapshot per partition, in the epoch in which the partitions are created.
+    `snapshots` has one snapshot per partition, in the epoch in which the partitions are created. `share` is the same plan
+    for `__share_group_state`. `problems` covers both topics.
     """
 
     keys: TopicKeys | None = None
@@ -370,6 +376,19 @@ class OffsetsPlan:
     snapshots: tuple[OffsetsSnapshot, ...] = ()
     groups: tuple[GroupReport, ...] = ()
     problems: tuple[str, ...] = ()
+    share: OffsetsPlan | None = None
+
+    @property
+    def share_groups(self) -> tuple[GroupReport, ...]:
+        """The reports of the share groups."""
+        return self.share.groups if self.share is not None else ()
+
+    def objects(self) -> Iterator[tuple[str, OffsetsSnapshot]]:
+        """Yield the snapshots of both topics, each with its key."""
+        if self.keys is not None:
+            yield from ((self.keys.partition(one.partition).key(one.name), one) for one in self.snapshots)
+        if self.share is not None:
+            yield from self.share.objects()
 
 
 @dataclass(slots=True)
@@ -392,44 +411,77 @@ def plan_offsets(
 ) -> OffsetsPlan:
     """Plan the offsets snapshots of the new cluster, for the restored `topics`.
 
-    `partition_of(group, count)` returns a group's partition. `restored_at_ms` is the creation time of the new cluster, and
-    must be the same on every run with this `sequence`. If the old offsets topic is ambiguous or damaged, the plan contains
-    only problems.
+    `partition_of(key, count)` returns the partition of a coordinator key. `restored_at_ms` is the creation time of the new
+    cluster, and must be the same on every run with this `sequence`. If an old internal topic is ambiguous or damaged, the
+    plan contains only problems.
     """
-    candidates = [
+    sources = {name: _internal_topics(found, name, choice) for name in sorted(SNAPSHOT_TOPICS)}
+    if problems := tuple(
+        problem for candidates in sources.values() for problem in _offsets_problems(candidates)
+    ):
+        return OffsetsPlan(problems=problems)
+    ends = _restored_ends(topics)
+    plan = OffsetsPlan()
+    for topic in sources[CONSUMER_OFFSETS]:
+        groups = _clamp(topic, ends, restored_at_ms)
+        plan = _place(topic, groups, target, sequence, lambda group, _, count: partition_of(group, count))
+    for topic in sources[SHARE_GROUP_STATE]:
+        # These snapshots name topics by id.
+        by_id = {where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id}
+        groups = _clamp(topic, by_id, restored_at_ms)
+        share = _place(
+            topic,
+            groups,
+            target,
+            sequence,
+            lambda group, where, count: partition_of(_share_key(group, where), count),
+        )
+        # Without start offsets, the new cluster creates the topic on first use.
+        is_needed = any(report.restored for report in share.groups)
+        plan = replace(plan, share=share if is_needed else OffsetsPlan(groups=share.groups))
+    return plan
+
+
+def _internal_topics(found: Sequence[FoundTopic], name: str, choice: Choice) -> list[FoundTopic]:
+    return [
         topic
         for topic in found
-        if topic.keys.topic == CONSUMER_OFFSETS
-        and not topic.is_deleted
-        and topic.label not in choice.left_out
+        if topic.keys.topic == name and not topic.is_deleted and not {name, topic.label} & choice.left_out
     ]
-    if not candidates:
-        return OffsetsPlan()
+
+
+def _offsets_problems(candidates: Sequence[FoundTopic]) -> Iterator[str]:
     if len(candidates) > 1:
         labels = ", ".join(topic.label for topic in candidates)
-        return OffsetsPlan(
-            problems=(
-                f"{len(candidates)} topics are called {CONSUMER_OFFSETS}; leave out all but one: {labels}",
-            )
-        )
-    (topic,) = candidates
-    problems = tuple(
-        text for text in (topic.problem, *(partition.problem for partition in topic.partitions)) if text
-    )
-    if problems:
-        return OffsetsPlan(problems=problems)
-    snapshots = [partition.offsets for partition in topic.partitions if partition.offsets is not None]
-    groups = _clamp(snapshots, _restored_ends(topics), restored_at_ms)
+        yield f"{len(candidates)} topics are called {candidates[0].keys.topic}; leave out all but one: {labels}"
+    elif candidates:
+        yield from filter(None, (candidates[0].problem, *(one.problem for one in candidates[0].partitions)))
+
+
+def _share_key(group: str, where: TopicPartition) -> str:
+    """Return the coordinator key of a share partition, which has the topic id in Kafka's notation."""
+    topic_id = base64.urlsafe_b64encode(UUID(where.topic).bytes).rstrip(b"=").decode()
+    return f"{group}:{topic_id}:{where.partition}"
+
+
+def _place(
+    topic: FoundTopic,
+    groups: Mapping[str, _RestoredOffsets],
+    target: UUID,
+    sequence: int,
+    partition_of: Callable[[str, TopicPartition, int], int],
+) -> OffsetsPlan:
+    """Distribute the restored offsets over the partitions of an internal topic."""
     declared = topic.manifest.partitions if topic.manifest is not None else DEFAULT_PARTITIONS
     count = max(declared, *(partition.keys.partition + 1 for partition in topic.partitions), 1)
     epoch = 1 + max((topic.highest_epoch, *(partition.highest_epoch for partition in topic.partitions)))
-    written_at_ms = max((snapshot.written_at_ms for snapshot in snapshots), default=0)
-    placed: list[dict[str, Mapping[TopicPartition, CommittedOffset]]] = [{} for _ in range(count)]
+    written_at_ms = max((one.offsets.written_at_ms for one in topic.partitions if one.offsets), default=0)
+    placed: list[dict[str, dict[TopicPartition, CommittedOffset]]] = [{} for _ in range(count)]
     for group, counted in groups.items():
-        if counted.offsets:
-            placed[partition_of(group, count)][group] = counted.offsets
+        for where, committed in counted.offsets.items():
+            placed[partition_of(group, where, count)].setdefault(group, {})[where] = committed
     return OffsetsPlan(
-        TopicKeys(target, CONSUMER_OFFSETS, topic.keys.topic_id),
+        topic.keys._replace(cluster_id=target),
         epoch,
         tuple(
             OffsetsSnapshot(number, OffsetsName(epoch, sequence), 0, offsets, written_at_ms)
@@ -457,10 +509,10 @@ def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, Restored
 
 
 def _clamp(
-    snapshots: Sequence[OffsetsSnapshot], ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
+    topic: FoundTopic, ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
 ) -> dict[str, _RestoredOffsets]:
     groups: dict[str, _RestoredOffsets] = {}
-    for snapshot in snapshots:
+    for snapshot in (partition.offsets for partition in topic.partitions if partition.offsets is not None):
         for group, offsets in snapshot.groups.items():
             count = groups.setdefault(group, _RestoredOffsets())
             for where, committed in offsets.items():

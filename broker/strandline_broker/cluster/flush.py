@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import orjson
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.cluster.model import (
     BUCKET_READY,
     GROUP,
@@ -187,7 +187,7 @@ def duties(sets: Iterable[PartitionSet]) -> dict[int, list[Duty]]:
     """
     found: dict[int, list[Duty]] = {}
     for part in sorted(sets, key=lambda candidate: candidate.name):
-        has_data = uploads_records(part) or part.topic_name == CONSUMER_OFFSETS
+        has_data = uploads_records(part) or part.topic_name in SNAPSHOT_TOPICS
         for index, state in enumerate(part.partitions, part.first_partition):
             if (has_data or index == 0) and not (part.deleting and state.leader == NO_LEADER):
                 found.setdefault(state.leader, []).append(Duty(part, index, state.leader_epoch))

@@ -40,6 +40,8 @@ CONSUMER_OFFSETS = "__consumer_offsets"
 TRANSACTION_STATE = "__transaction_state"
 SHARE_GROUP_STATE = "__share_group_state"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE))
+SNAPSHOT_TOPICS = frozenset((CONSUMER_OFFSETS, SHARE_GROUP_STATE))
+"""The internal topics whose offsets are saved in the bucket."""
 _MIN_ISR = "min.insync.replicas"
 # From this replication factor on, `min.insync.replicas` is 2 unless the Cluster sets it.
 _MIN_FACTOR_FOR_TWO_IN_SYNC = 3

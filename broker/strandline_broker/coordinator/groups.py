@@ -12,6 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Protocol
+from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
 from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.producers import Verification
     from strandline_broker.machine import Effects, ProducerEpoch, Ticket
     from strandline_broker.replica.manager import ReplicaManager
-    from strandline_broker.replica.partition import Marker, Partition
+    from strandline_broker.replica.partition import Marker
     from strandline_broker.seams.clock import Clock
     from strandline_tiered.offsets_snapshot import OffsetsSnapshot
 
@@ -45,8 +46,8 @@ logger = logging.getLogger(__name__)
 class SnapshotSource(Protocol):
     """Snapshots of committed offsets in a bucket."""
 
-    async def newest_offsets(self, partition: Partition) -> OffsetsSnapshot | None:
-        """Return the newest snapshot of a `__consumer_offsets` partition, or None. Raises RemoteError."""
+    async def newest_offsets(self, topic: str, topic_id: UUID, partition: int) -> OffsetsSnapshot | None:
+        """Return the newest snapshot of a partition of an internal topic, or None. Raises RemoteError."""
         ...
 
 
@@ -239,7 +240,10 @@ class GroupCoordinator:
 async def _missing_records(
     slot: Slot[GroupShard], snapshots: SnapshotSource
 ) -> Iterable[tuple[bytes, bytes]]:
-    snapshot = await snapshots.newest_offsets(slot.partition)
+    partition = slot.partition
+    snapshot = await snapshots.newest_offsets(
+        partition.topic, UUID(bytes=partition.topic_id), partition.index
+    )
     return () if snapshot is None else slot.machine.missing_offset_records(snapshot.groups)
 
 

@@ -12,22 +12,26 @@ import asyncio
 import logging
 from collections import deque
 from typing import TYPE_CHECKING, Final
+from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, share_partition_for
 from strandline_broker.cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER, SHARE_GROUPS_VERSION
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
+from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
+from strandline_broker.coordinator.share_recovery import start_offsets
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.share.coordinator.operations import DELETE, Operation
 from strandline_broker.share.coordinator.shard import Call, Environment, ShareShard
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.coordinator.groups import SnapshotSource
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.machine import Body, Ticket
     from strandline_broker.replica.manager import ReplicaManager
@@ -53,7 +57,9 @@ class ShareCoordinator:
         loop: asyncio.AbstractEventLoop,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         commit_timeout_ms: int,
+        snapshots: SnapshotSource | None,
     ) -> None:
+        """`snapshots` reads start offsets from the bucket, and is None if this broker has no bucket."""
         self._store = store
         self._view = view
         self._loop = loop
@@ -72,6 +78,11 @@ class ShareCoordinator:
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
             on_active=self._delete_purged,
+            recoveries=None
+            if snapshots is None
+            else Recoveries(
+                lambda slot: _missing_records(slot, snapshots, clock), clock=clock, loop=loop, rng=rng
+            ),
         )
 
     # -- requests ------------------------------------------------------------------------------------------------------
@@ -172,6 +183,16 @@ class ShareCoordinator:
             self._topic_request.cancel()
             await asyncio.gather(self._topic_request, return_exceptions=True)
         await self._runtime.close()
+
+
+async def _missing_records(
+    slot: Slot[ShareShard], snapshots: SnapshotSource, clock: Clock
+) -> Iterable[tuple[bytes, bytes]]:
+    partition = slot.partition
+    snapshot = await snapshots.newest_offsets(
+        partition.topic, UUID(bytes=partition.topic_id), partition.index
+    )
+    return slot.machine.missing_records(start_offsets(snapshot), clock.now_ms())
 
 
 class ResultTicket:

@@ -27,7 +27,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.cluster.leaving import is_retired, retirement_round
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
@@ -723,7 +723,7 @@ class ReplicaManager:
             has_bucket=self._has_bucket,
             is_tiered=partition.tier is not None
             or self._is_uploaded(topic.topic_name, partition.log.config, recovering=state.recovering),
-            has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
+            has_group_offsets=topic.topic_name in SNAPSHOT_TOPICS,
         )
         if begins and recovery is not Recovery.LOG and not partition.log.changes.blocks_appends:
             prepare_adoption(partition.log)

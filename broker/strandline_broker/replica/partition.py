@@ -96,7 +96,8 @@ def recovery_of(
     """Return the recovery that the leader of `state` must perform first.
 
     `is_tiered` means that the partition has or should have records in the bucket. `has_group_offsets` means that it
-    belongs to `__consumer_offsets`. Other partitions, and brokers without a bucket, have nothing to recover.
+    belongs to `__consumer_offsets` or `__share_group_state`. Other partitions, and brokers without a bucket, have nothing
+    to recover.
     """
     if not state.recovering or not has_bucket:
         return Recovery.NONE

@@ -449,7 +449,7 @@ class Broker:
                 self.tiering,
                 view=self.view,
                 store=self.store,
-                groups=self.groups,
+                slots=self.coordinators.slots_with_offsets,
                 clock=self.clock,
                 rng=self.rng,
             )

@@ -10,7 +10,6 @@ The share coordinator is imported and created on first use, so that a cluster wi
 from __future__ import annotations
 
 import asyncio
-import functools
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE
@@ -31,9 +30,12 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.groups import SnapshotSource
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.share_client import ShareStateClient
+    from strandline_broker.coordinator.slot import Slot
+    from strandline_broker.group.shard import GroupShard
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
+    from strandline_broker.share.coordinator.shard import ShareShard
 
 
 class Coordinators:
@@ -55,19 +57,19 @@ class Coordinators:
     ) -> None:
         """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
         loop = asyncio.get_running_loop()
-        self._replicas = replicas
-        self._share: tuple[ShareCoordinator, ShareStateClient] | None = None
-        self._create_share = functools.partial(
-            _create_share,
-            config,
-            replicas,
-            store,
-            view,
-            connect,
-            self._group_position,
-            clock,
-            rng,
-            run_blocking,
+        self._own_id, self._replicas, self._connect, self._rng = config.broker_id, replicas, connect, rng
+        self._share_coordinator: ShareCoordinator | None = None
+        self._share_state: ShareStateClient | None = None
+        self._create_share_coordinator: Callable[[], ShareCoordinator] = lambda: _import_share_coordinator()(
+            store=store,
+            view=view,
+            replicas=replicas,
+            clock=clock,
+            rng=rng,
+            loop=loop,
+            run_blocking=run_blocking,
+            commit_timeout_ms=config.offsets_commit_timeout_ms,
+            snapshots=snapshots,
         )
         self.groups = GroupCoordinator(
             config.group_config(),
@@ -101,14 +103,30 @@ class Coordinators:
     @property
     def share_coordinator(self) -> ShareCoordinator:
         """The share partitions whose state this broker stores."""
-        self._share = self._share or self._create_share()
-        return self._share[0]
+        if self._share_coordinator is None:
+            self._share_coordinator = self._create_share_coordinator()
+        return self._share_coordinator
 
     @property
     def share_state(self) -> ShareStateClient:
         """Accesses the state of any share partition."""
-        self._share = self._share or self._create_share()
-        return self._share[1]
+        if self._share_state is None:
+            from strandline_broker.coordinator.share_client import ShareStateClient
+
+            self._share_state = ShareStateClient(
+                self._own_id,
+                self.share_coordinator,
+                connect=self._connect,
+                group_position=self._group_position,
+                rng=self._rng,
+                loop=asyncio.get_running_loop(),
+            )
+        return self._share_state
+
+    def slots_with_offsets(self) -> list[Slot[GroupShard] | Slot[ShareShard]]:
+        """Return the active shards whose offsets belong in the bucket."""
+        share = self._share_coordinator.active_slots() if self._share_coordinator is not None else ()
+        return [*self.groups.active_slots(), *share]
 
     def _group_position(self, group_id: str) -> tuple[int, int] | None:
         try:
@@ -121,52 +139,28 @@ class Coordinators:
         """Load the partitions that this broker now leads and unload the others. Call this after every role change."""
         self.groups.reconcile()
         self.transactions.reconcile()
-        if self._share is not None or SHARE_GROUP_STATE in self._replicas.by_key:
+        if self._share_coordinator is not None or SHARE_GROUP_STATE in self._replicas.by_key:
             self.share_coordinator.reconcile()
 
     def expire(self) -> None:
         """Fail the requests whose commit has timed out. Call this several times per second."""
         self.groups.expire()
         self.transactions.expire()
-        if self._share is not None:
-            self.share_coordinator.expire()
-            self.share_state.expire()
+        for part in (self._share_coordinator, self._share_state):
+            if part is not None:
+                part.expire()
 
     async def close(self) -> None:
         """Stop the coordinators. Waiting clients get an error that makes them rediscover their coordinator."""
         await self.gate.close()
         await self.transactions.close()
         await self.groups.close()
-        if self._share is not None:
-            await self.share_state.close()
-            await self.share_coordinator.close()
+        for part in (self._share_state, self._share_coordinator):
+            if part is not None:
+                await part.close()
 
 
-def _create_share(
-    config: BrokerConfig,
-    replicas: ReplicaManager,
-    store: ClusterStore,
-    view: ClusterView,
-    connect: Callable[[int], Awaitable[PeerConnection]],
-    group_position: Callable[[str], tuple[int, int] | None],
-    clock: Clock,
-    rng: random.Random,
-    run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
-) -> tuple[ShareCoordinator, ShareStateClient]:
+def _import_share_coordinator() -> type[ShareCoordinator]:
     from strandline_broker.coordinator.share import ShareCoordinator
-    from strandline_broker.coordinator.share_client import ShareStateClient
 
-    loop = asyncio.get_running_loop()
-    coordinator = ShareCoordinator(
-        store=store,
-        view=view,
-        replicas=replicas,
-        clock=clock,
-        rng=rng,
-        loop=loop,
-        run_blocking=run_blocking,
-        commit_timeout_ms=config.offsets_commit_timeout_ms,
-    )
-    return coordinator, ShareStateClient(
-        config.broker_id, coordinator, connect=connect, group_position=group_position, rng=rng, loop=loop
-    )
+    return ShareCoordinator

@@ -45,12 +45,11 @@ from strandline_tiered.protocol_messages import PageNeeded
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.log.log import Log
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
@@ -59,6 +58,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.threads import Threads
     from strandline_broker.tasks import Tasks
+    from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_tiered.counting_store import RequestCounts
     from strandline_tiered.object_store import ObjectStore
     from strandline_tiered.offsets_snapshot import OffsetsSnapshot
@@ -469,10 +469,9 @@ class Tiering:
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 
-    async def newest_offsets(self, partition: Partition) -> OffsetsSnapshot | None:
+    async def newest_offsets(self, topic: str, topic_id: UUID, partition: int) -> OffsetsSnapshot | None:
         """See `coordinator.groups.SnapshotSource`."""
-        topic_id = UUID(bytes=partition.topic_id)
-        keys = PartitionKeys(self.cluster_id, partition.topic, topic_id, partition.index)
+        keys = PartitionKeys(self.cluster_id, topic, topic_id, partition)
         try:
             return await load_newest_offsets(self.store, keys)
         except FormatError as error:
@@ -536,7 +535,7 @@ class BucketKeeper:
         *,
         view: ClusterView,
         store: ClusterStore,
-        groups: GroupCoordinator,
+        slots: Callable[[], Iterable[OffsetsSlot]],
         clock: Clock,
         rng: random.Random,
     ) -> None:
@@ -544,7 +543,7 @@ class BucketKeeper:
             tiering.store,
             tiering.cluster_id,
             incarnation=tiering.incarnation,
-            slots=groups.active_slots,
+            slots=slots,
             interval_s=config.tiering_offsets_snapshot_interval_ms / 1000,
             clock=clock,
             rng=rng,

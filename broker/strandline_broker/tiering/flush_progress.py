@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.flush import FlushReport, coverage, describe, uploads_records
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.internal_topics import SNAPSHOT_TOPICS
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica.partition import Marker, Recovery
 from strandline_tiered.flush_digest import combine, format_digest, partition_digest
@@ -22,14 +22,13 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline_broker.cluster.flush import Duty, FlushState
-    from strandline_broker.coordinator.slot import Slot
-    from strandline_broker.group.shard import GroupShard
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_broker.tiering.offset_snapshots import OffsetsSlot
 
 MAX_REPORTED_PROBLEMS = 5
 _SLICE_S = 0.002
@@ -104,13 +103,13 @@ class FlushProgress:
         part = duty.part
         key = (part.topic_id, duty.partition)
         result: _Waiting | _Flushed = _Flushed()
-        if part.topic_name == CONSUMER_OFFSETS or uploads_records(part):
+        if part.topic_name in SNAPSHOT_TOPICS or uploads_records(part):
             partition = self._replicas.find_for_broker(part.topic_id.bytes, duty.partition)
             if partition is None or not partition.is_leader or partition.leader_epoch != duty.leader_epoch:
                 return _Waiting("the elected leader is not serving")
             if partition.log.failed:
                 return _Waiting("the leader's log has failed")
-            if part.topic_name == CONSUMER_OFFSETS:
+            if part.topic_name in SNAPSHOT_TOPICS:
                 result = self._flush_offsets(key, partition)
             else:
                 result = self._flush_records(key, partition)
@@ -234,7 +233,7 @@ def _commit_problem(partition: Partition, end: int) -> str:
     return ""
 
 
-def _has_open_transaction(slot: Slot[GroupShard]) -> bool:
+def _has_open_transaction(slot: OffsetsSlot) -> bool:
     """Whether the slot has transactional offsets whose outcome it has not applied."""
     log = slot.partition.log
     return log.first_unstable_offset < log.end_offset or any(

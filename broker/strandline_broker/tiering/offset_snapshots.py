@@ -1,5 +1,7 @@
 """Writes snapshots of committed group offsets to the bucket, so that a restore can recover them (invariant 6).
 
+The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
+
 A partition is snapshotted when its offsets have changed and the interval has elapsed. A failed write is retried later
 under a higher sequence. Older snapshots are collected periodically.
 
@@ -18,10 +20,11 @@ import heapq
 import itertools
 import logging
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias, cast
 from uuid import UUID
 
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_tiered.flush_digest import offsets_digest
@@ -32,16 +35,24 @@ from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsEncoder, 
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 
     from strandline_broker.coordinator.slot import Slot
+    from strandline_broker.group.offsets import Cut
     from strandline_broker.group.records import OffsetValue
     from strandline_broker.group.shard import GroupShard
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
+    from strandline_broker.share.coordinator.operations import Stored
+    from strandline_broker.share.coordinator.shard import ShareShard
+    from strandline_broker.share.state import SharePartitionKey
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
+
+OffsetsSlot: TypeAlias = "Slot[GroupShard] | Slot[ShareShard]"
+# A group, a topic, and the offset of each partition, which is None if it is invalid.
+_TopicOffsets: TypeAlias = "tuple[str, str, Mapping[int, CommittedOffset | None]]"
 
 SLICE_S = 0.002
 COLLECT_EVERY = 10
@@ -49,6 +60,7 @@ COLLECT_EVERY = 10
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 _SORT_RUN_LENGTH = 4096
+_PAUSE_EVERY = 256
 # The format cannot store a larger partition number. See `_as_committed`.
 _MAX_PARTITION = (1 << 31) - 1
 
@@ -80,7 +92,7 @@ class OffsetSnapshots:
         cluster_id: UUID,
         *,
         incarnation: str,
-        slots: Callable[[], Iterable[Slot[GroupShard]]],
+        slots: Callable[[], Iterable[OffsetsSlot]],
         interval_s: float,
         clock: Clock,
         rng: random.Random,
@@ -93,7 +105,7 @@ class OffsetSnapshots:
         self._interval_s = interval_s
         self._clock = clock
         self._rng = rng
-        self._progress: dict[Slot[GroupShard], _Progress] = {}
+        self._progress: dict[OffsetsSlot, _Progress] = {}
         # Shared by all partitions and epochs, so that this incarnation never reuses a name.
         self._sequence = itertools.count(1)
         self._write_lock = asyncio.Lock()
@@ -118,25 +130,25 @@ class OffsetSnapshots:
             for slot, progress in self._progress.items()
         )
 
-    def slot_of(self, partition: Partition) -> Slot[GroupShard] | None:
+    def slot_of(self, partition: Partition) -> OffsetsSlot | None:
         """Return a partition's slot, or None until this broker may write its snapshots."""
         return next(
             (slot for slot in self._progress if slot.partition is partition and self._may_write(slot)), None
         )
 
-    def saved_digest(self, slot: Slot[GroupShard], changes: int) -> int | None:
+    def saved_digest(self, slot: OffsetsSlot, changes: int) -> int | None:
         """Return the digest of the stored snapshot, or None until it includes the slot's first `changes` changes."""
         progress = self._progress[slot]
         is_saved = progress.written_changes >= changes or not _has_changed(slot, progress)
         return progress.digest if is_saved else None
 
-    def expedite(self, slot: Slot[GroupShard]) -> None:
+    def expedite(self, slot: OffsetsSlot) -> None:
         """Write the slot's next snapshot without waiting for the interval or for a long backoff."""
         progress = self._progress[slot]
         delay_s = FIRST_RETRY_S if progress.is_failing else 0.0
         progress.due_at = min(progress.due_at, self._clock.monotonic() + delay_s)
 
-    def is_failing(self, slot: Slot[GroupShard]) -> bool:
+    def is_failing(self, slot: OffsetsSlot) -> bool:
         """Whether the last attempt to write the slot's snapshot failed."""
         return self._progress[slot].is_failing
 
@@ -193,7 +205,7 @@ class OffsetSnapshots:
             elif progress.stale_since is None:
                 progress.stale_since = now
 
-    def _may_write(self, slot: Slot[GroupShard]) -> bool:
+    def _may_write(self, slot: OffsetsSlot) -> bool:
         """Whether this incarnation leads the slot in an epoch of its own and has its complete state.
 
         A broker that resumed an epoch does not know which names were used in it. A recovering broker must first read the
@@ -209,7 +221,7 @@ class OffsetSnapshots:
             and not leadership.state.recovering
         )
 
-    async def _write(self, slot: Slot[GroupShard], progress: _Progress) -> None:
+    async def _write(self, slot: OffsetsSlot, progress: _Progress) -> None:
         async with self._write_lock:
             if not self._may_write(slot):
                 return
@@ -236,7 +248,7 @@ class OffsetSnapshots:
                 await self._collect(slot, progress, keys, name)
 
     async def _collect(
-        self, slot: Slot[GroupShard], progress: _Progress, keys: PartitionKeys, name: OffsetsName
+        self, slot: OffsetsSlot, progress: _Progress, keys: PartitionKeys, name: OffsetsName
     ) -> None:
         try:
             await collect_offsets(self._store, keys, name)
@@ -246,31 +258,22 @@ class OffsetSnapshots:
             logger.info("%r: cannot delete older offsets snapshots: %s", slot.partition, error)
 
     async def _encode(
-        self, slot: Slot[GroupShard], progress: _Progress, name: OffsetsName
+        self, slot: OffsetsSlot, progress: _Progress, name: OffsetsName
     ) -> tuple[tuple[bytes, ...], int] | None:
         """Capture a snapshot, and return its encoded parts and its digest. Return None if the slot's epoch ends first."""
         # Capture the offsets and their log position without yielding in between.
-        cut, end_offset = slot.machine.cut_offsets(), slot.settled_through
+        captured, end_offset = _capture(slot), slot.settled_through
         time_slice = _TimeSlice()
         groups: dict[str, list[bytes]] = {}
         invalid_count = digest = 0
-        while (captured := cut.take()) is not None:
-            group, topics = captured
-            encoded: list[bytes] = []
-            for topic in sorted(topics):
-                offsets = topics[topic]
-                stored = {
-                    partition: committed
-                    for partition, (_, value) in offsets.items()
-                    if (committed := _as_committed(partition, value)) is not None
-                }
-                invalid_count += len(offsets) - len(stored)
-                if stored:
-                    encoded.append(encode_topic(topic, stored))
-                    digest += offsets_digest(group, encoded[-1])
-                await time_slice.yield_if_expired()
-            if encoded:
-                groups[group] = encoded
+        for group, topic, offsets in captured:
+            stored = {partition: offset for partition, offset in offsets.items() if offset is not None}
+            invalid_count += len(offsets) - len(stored)
+            if stored:
+                encoded = encode_topic(topic, stored)
+                groups.setdefault(group, []).append(encoded)
+                digest += offsets_digest(group, encoded)
+            await time_slice.yield_if_expired()
             if not self._may_write(slot):
                 return None
         if invalid_count and not progress.warned:
@@ -284,10 +287,43 @@ class OffsetSnapshots:
         return (encoder.finish(), digest) if self._may_write(slot) else None
 
 
-def _has_changed(slot: Slot[GroupShard], progress: _Progress) -> bool:
+def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:
     if progress.written_changes < 0:
         return slot.partition.log.end_offset > 0
     return slot.machine.offset_changes != progress.written_changes
+
+
+def _capture(slot: OffsetsSlot) -> Iterator[_TopicOffsets]:
+    """Capture a slot's offsets now, and convert them lazily. The topics of each group are in ascending order."""
+    if slot.partition.topic == SHARE_GROUP_STATE:
+        return _start_offsets(cast("ShareShard", slot.machine).copy_committed())
+    return _committed_offsets(cast("GroupShard", slot.machine).cut_offsets())
+
+
+def _committed_offsets(cut: Cut) -> Iterator[_TopicOffsets]:
+    while (captured := cut.take()) is not None:
+        group, topics = captured
+        for topic in sorted(topics):
+            yield (
+                group,
+                topic,
+                {index: _as_committed(index, value) for index, (_, value) in topics[topic].items()},
+            )
+
+
+def _start_offsets(states: Mapping[SharePartitionKey, Stored]) -> Iterator[_TopicOffsets]:
+    """Yield the start offsets by topic id, because a deleted topic and its successor may have the same name."""
+    groups: dict[str, dict[UUID, dict[int, CommittedOffset]]] = {}
+    for number, ((group, topic_id, index), stored) in enumerate(states.items()):
+        state = stored.state
+        if state.start_offset >= 0:
+            offset = CommittedOffset(state.start_offset, state.record_epoch, "", -1, topic_id=topic_id)
+            groups.setdefault(group, {}).setdefault(topic_id, {})[index] = offset
+        if not number % _PAUSE_EVERY:
+            yield group, "", {}  # lets the caller yield to the event loop
+    for group, topics in groups.items():
+        for topic_id in sorted(topics):
+            yield group, str(topic_id), topics[topic_id]
 
 
 def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:

@@ -76,11 +76,12 @@ from strandline_tiered.newest_objects import load_newest_record
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, SourceFailed
 from strandline_tiered.restore import BucketRestore, Progress, read_cluster
 from strandline_tiered.restore_plan import (
-    CONSUMER_OFFSETS,
     DELETED,
+    SNAPSHOT_TOPICS,
     TIERING,
     Choice,
     FoundTopic,
+    GroupReport,
     OffsetsPlan,
     Tiers,
     TopicPlan,
@@ -96,6 +97,7 @@ if TYPE_CHECKING:
 
 RESTORE_COLUMNS = ("TOPIC", "PARTITION", "START", "END", "HIGH-WATERMARK", "GAP", "BYTES")
 GROUP_COLUMNS = ("GROUP", "OFFSETS", "MOVED-BACK", "LEFT-OUT")
+SHARE_GROUP_COLUMNS = ("SHARE-GROUP", *GROUP_COLUMNS[1:])
 
 _MIN_ISR = "min.insync.replicas"
 
@@ -298,7 +300,7 @@ async def _register(store: ObjectStore, target: Target, source: UUID, identity: 
 def _next_step(found: Sequence[FoundTopic], choice: Choice) -> str:
     if choice.unknown(found):
         return "nothing was restored; `strandline tier ls` shows the names and ids of the topics"
-    if any(topic.damage for topic in found if choice.includes(topic) or topic.keys.topic == CONSUMER_OFFSETS):
+    if any(topic.damage for topic in found if choice.includes(topic) or topic.keys.topic in SNAPSHOT_TOPICS):
         return "nothing was restored; --leave-out TOPIC restores all but that topic"
     return "nothing was restored"
 
@@ -491,7 +493,7 @@ async def _restored_earlier(
     if target.store is None:
         return ()
     world = await read_world(target.store, target.cluster)
-    ids = {sets.topic_name: sets.topic_id for sets in world.sets if sets.topic_name != CONSUMER_OFFSETS}
+    ids = {sets.topic_name: sets.topic_id for sets in world.sets if sets.topic_name not in SNAPSHOT_TOPICS}
     # A topic that is restored empty has a Topic and no partitions yet.
     labels = {topic.topic_name: topic.topic_name for topic in world.topics}
     labels |= {name: f"{name}-{topic_id}" for name, topic_id in ids.items()}
@@ -551,31 +553,41 @@ async def identify(target: Target, source: UUID) -> Identity:
 
 
 async def settle(target: Target, source: UUID, identity: Identity, record: ClusterRecord | None) -> None:
-    """Store the cluster id, if there is none, and the source and start time of the restore. Raises StoreError."""
+    """Store the cluster id, if there is none, the source and start time of the restore, and the groups' settings.
+
+    Raises StoreError.
+    """
     assert target.store is not None, "a dry run writes nothing"
     note = {
         ANNOTATION_RESTORED_FROM: str(source),
         ANNOTATION_RESTORED_AT: format_time(identity.restored_at_ms),
     }
-    if (
-        target.layout is None
-        and record is not None
-        and record.contents is not None
-        and record.contents.authorization
-    ):
+    contents = record.contents if record is not None else None
+    if target.layout is None and contents is not None and contents.authorization:
         note[ANNOTATION_NEEDS_AUTHORIZATION] = "true"
     block = first_producer_id_block(record, identity.restored_at_ms)
+    group_configs = (
+        {group: dict(config) for group, config in contents.group_configs.items()} if contents else {}
+    )
     obj = await _cluster_state(target)
     if obj is None:
         obj = ClusterState(
-            cluster=target.cluster, cluster_id=str(identity.cluster_id), next_producer_id_block=block
+            cluster=target.cluster,
+            cluster_id=str(identity.cluster_id),
+            next_producer_id_block=block,
+            group_configs=group_configs,
         ).to_object()
         obj["metadata"]["annotations"] = note
         await target.store.create(CLUSTER_STATE, obj)
         return
     annotations = obj["metadata"].get("annotations") or {}
     given = obj["spec"]["nextProducerIdBlock"]
-    if note.items() <= annotations.items() and given >= block:
+    stored_configs = obj["spec"].get("groupConfigs") or {}
+    if (
+        note.items() <= annotations.items()
+        and given >= block
+        and group_configs.items() <= stored_configs.items()
+    ):
         return
     await target.store.patch_if(
         CLUSTER_STATE,
@@ -585,6 +597,7 @@ async def settle(target: Target, source: UUID, identity: Identity, record: Clust
         operations=[
             {"op": "add", "path": "/metadata/annotations", "value": annotations | note},
             {"op": "replace", "path": "/spec/nextProducerIdBlock", "value": max(given, block)},
+            {"op": "add", "path": "/spec/groupConfigs", "value": stored_configs | group_configs},
         ],
     )
 
@@ -698,10 +711,14 @@ def make_objects(
         ]
         sets.extend(_slices(name, topic_id, dict(config), states, cluster, source, owner))
 
-    if offsets.keys is not None:
-        internal = internal_topics.consumer_offsets(cluster_config or {}, brokers=brokers)
-        epochs = [offsets.leader_epoch] * len(offsets.snapshots)
-        make(internal.name, offsets.keys.topic_id, internal.config, internal.replication_factor, epochs)
+    for plan, layout_of in (
+        (offsets, internal_topics.consumer_offsets),
+        (offsets.share, internal_topics.share_group_state),
+    ):
+        if plan is not None and plan.keys is not None:
+            internal = layout_of(cluster_config or {}, brokers=brokers)
+            epochs = [plan.leader_epoch] * len(plan.snapshots)
+            make(internal.name, plan.keys.topic_id, internal.config, internal.replication_factor, epochs)
     for topic in topics:
         if topic.partitions:
             manifest = topic.manifest
@@ -799,13 +816,16 @@ def restore_lines(restore: Restore) -> Iterator[str]:
     if rows:
         yield ""
         yield format_table(RESTORE_COLUMNS, rows)
-    if restore.offsets.groups:
-        yield ""
-        groups = restore.offsets.groups
-        yield format_table(
-            GROUP_COLUMNS,
-            [(one.group, str(one.restored), str(one.clamped), str(one.left_out)) for one in groups],
-        )
+    for columns, groups in (
+        (GROUP_COLUMNS, restore.offsets.groups),
+        (SHARE_GROUP_COLUMNS, restore.offsets.share_groups),
+    ):
+        if groups:
+            yield ""
+            yield format_table(
+                columns,
+                [(one.group, str(one.restored), str(one.clamped), str(one.left_out)) for one in groups],
+            )
     yield ""
     yield from _notes(restore)
 
@@ -823,6 +843,8 @@ def _notes(restore: Restore) -> Iterator[str]:
             "exactly-once does not survive a restore: committed offsets and an application's output are from different "
             "moments, so it may repeat or miss some of its work"
         )
+    if restore.offsets.share_groups:
+        yield "share groups resume at their start offsets, so acknowledged records after those are delivered again"
     yield from restore.topics.notes
     for name, why in restore.topics.skipped:
         yield f"{name}: not restored, {why}"
@@ -845,6 +867,13 @@ def _notes(restore: Restore) -> Iterator[str]:
             f"{progress.objects_kept} of them were there already, "
             f"{progress.objects_repaired} were damaged and copied again"
         )
+
+
+def _group_objects(groups: Iterable[GroupReport]) -> list[dict[str, Any]]:
+    return [
+        {"group": one.group, "offsets": one.restored, "movedBack": one.clamped, "leftOut": one.left_out}
+        for one in groups
+    ]
 
 
 def restore_object(restore: Restore) -> dict[str, Any]:
@@ -873,10 +902,8 @@ def restore_object(restore: Restore) -> dict[str, Any]:
             }
             for topic in restore.topics.topics
         ],
-        "groups": [
-            {"group": one.group, "offsets": one.restored, "movedBack": one.clamped, "leftOut": one.left_out}
-            for one in restore.offsets.groups
-        ],
+        "groups": _group_objects(restore.offsets.groups),
+        "shareGroups": _group_objects(restore.offsets.share_groups),
         "skipped": [{"topic": name, "why": why} for name, why in restore.topics.skipped],
         "access": restore.access
         and {

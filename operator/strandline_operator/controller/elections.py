@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from strandline_broker.cluster import transitions
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SHARE_GROUP_STATE
 from strandline_broker.cluster.model import (
     PARTITION_SET,
     BrokerIdentity,
@@ -191,8 +191,9 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         unclean_allowed=slice_.unclean_leader_election,
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
-        # restore.
-        tierable=slice_.tierable and slice_.topic_name not in INTERNAL_TOPICS,
+        # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.
+        tierable=slice_.topic_name == SHARE_GROUP_STATE
+        or (slice_.tierable and slice_.topic_name not in INTERNAL_TOPICS),
     )
 
 

@@ -60,7 +60,10 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         wanted = [internal_topics.consumer_offsets(config, brokers=cluster.replicas)]
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
-        if SHARE_GROUP_STATE in recorded or (world.state is not None and world.state.uses_share_groups):
+        is_known = (
+            SHARE_GROUP_STATE in recorded or world.live_sets(SHARE_GROUP_STATE) is not None
+        )  # or restored
+        if is_known or (world.state is not None and world.state.uses_share_groups):
             wanted.append(internal_topics.share_group_state(config, brokers=cluster.replicas))
     except InvalidTopicConfig:
         return outcome  # The Cluster's status already reports the error.

@@ -84,6 +84,10 @@ class ShareShard:
         """The committed state."""
         return self._committed
 
+    def copy_committed(self) -> Mapping[SharePartitionKey, Stored]:
+        """Return the committed state of this moment."""
+        return self._committed.copy()
+
     # -- requests ------------------------------------------------------------------------------------------------------
 
     def execute(self, calls: deque[Call], now_ms: int) -> Effects:

@@ -49,11 +49,12 @@ def report(
     skipped = [name for name, _ in copy.topics.skipped] + [
         one.label for one in copy.deleted if not one.is_purged
     ]
+    groups = (*copy.offsets.groups, *copy.offsets.share_groups)
     fields: dict[str, Any] = {
         "progress": progress_fields(copy.progress),
         "topics": len(topics),
         "partitions": sum(topic.manifest.partitions for topic in topics),
-        "groups": sum(bool(group.restored) for group in copy.offsets.groups),
+        "groups": sum(bool(group.restored) for group in groups),
         "acls": access.acls,
         "quotas": access.quotas,
         "users": access.users,
@@ -72,7 +73,7 @@ def report(
             }
             for one in gaps[:MAX_LISTED]
         ],
-        "offsetsMovedBack": sum(group.clamped for group in copy.offsets.groups),
+        "offsetsMovedBack": sum(group.clamped for group in groups),
         "emptyTopics": empty[:MAX_LISTED],
         "skippedTopics": skipped[:MAX_LISTED],
         "usersWithoutPassword": list(access.users_without_password[:MAX_LISTED]),

@@ -1,0 +1,75 @@
+"""Recovers share groups from the bucket's snapshots of `__share_group_state` (design section 7.1).
+
+A snapshot has the format of group offsets. It holds each share partition's start offset and record epoch, under the topic
+id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's snapshot.
+The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_broker.share.state import SharePartitionKey
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from uuid import UUID
+
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.coordinator.groups import SnapshotSource
+    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
+
+Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"
+"""The (topic name, topic id, partition) of each share group."""
+_READS_AT_ONCE: Final = 8
+_KEEP_S: Final = 30.0
+
+
+def start_offsets(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, int, int]]:
+    """Yield the key, start offset and record epoch of each share partition in a snapshot."""
+    for group_id, offsets in snapshot.groups.items() if snapshot is not None else ():
+        for where, saved in offsets.items():
+            if saved.topic_id is not None:
+                key = SharePartitionKey(group_id, saved.topic_id, where.partition)
+                yield key, saved.offset, saved.leader_epoch
+
+
+class RestoredShareGroups:
+    """Reads the share groups in the bucket. The group shards that recover at about the same time share one result."""
+
+    def __init__(self, view: ClusterView, snapshots: SnapshotSource) -> None:
+        self._view = view
+        self._snapshots = snapshots
+        self._lock = asyncio.Lock()
+        self._groups: Groups | None = None
+
+    async def read(self) -> Groups:
+        """Return the groups that have start offsets in existing topics. Raises RemoteError."""
+        async with self._lock:
+            if self._groups is None:
+                self._groups = await self._read_all()
+                asyncio.get_running_loop().call_later(_KEEP_S, self._forget)
+            return self._groups
+
+    def _forget(self) -> None:
+        self._groups = None
+
+    async def _read_all(self) -> Groups:
+        groups: Groups = {}
+        state_topic = self._view.topic_by_name(SHARE_GROUP_STATE)
+        if state_topic is None:
+            return groups
+        indexes = range(state_topic.partition_count)
+        for first in indexes[::_READS_AT_ONCE]:
+            reads = (
+                self._snapshots.newest_offsets(SHARE_GROUP_STATE, state_topic.topic_id, index)
+                for index in indexes[first : first + _READS_AT_ONCE]
+            )
+            for snapshot in await asyncio.gather(*reads):
+                for (group_id, topic_id, partition), _, _ in start_offsets(snapshot):
+                    topic = self._view.topic_by_id(topic_id)
+                    if topic is not None:
+                        groups.setdefault(group_id, []).append((topic.topic_name, topic_id, partition))
+        return groups
