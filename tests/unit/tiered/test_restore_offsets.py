@@ -8,6 +8,7 @@ from uuid import UUID
 
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.bucket_support import (
     FIRST_MS,
@@ -21,9 +22,10 @@ from tests.harness.tiered.bucket_support import (
 )
 from tests.harness.tiered.restore_support import named, tiers
 
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for, share_partition_for
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import OffsetsName, TopicKeys
-from strandline_tiered.offsets_snapshot import CommittedOffset, TopicPartition
+from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
 from strandline_tiered.restore import read_cluster
 from strandline_tiered.restore_plan import (
     Choice,
@@ -184,3 +186,41 @@ def test_an_offset_keeps_a_leader_epoch_that_the_restored_log_has() -> None:
         3,
         4,
     ]
+
+
+def with_share_state(offsets: dict[TopicPartition, CommittedOffset]) -> MemoryStore:
+    async def work() -> None:
+        keys = named(SHARE_GROUP_STATE, 50)
+        await put_topic(store, keys, 7)
+        await write_offsets(
+            store, keys.partition(2), OffsetsSnapshot(2, OffsetsName(3, 1), 0, {"q": offsets})
+        )
+
+    store = fill()
+    asyncio.run(work())
+    return store
+
+
+def start_offset(topic_id: UUID, partition: int, offset: int) -> tuple[TopicPartition, CommittedOffset]:
+    return TopicPartition(str(topic_id), partition), CommittedOffset(offset, 6, "", -1, topic_id=topic_id)
+
+
+def test_start_offsets_are_clamped_and_placed_where_brokers_look_for_them() -> None:
+    ids = (ORDERS.topic_id, named("table").topic_id, UUID(int=999))
+    store = with_share_state(dict(start_offset(topic_id, 0, 80) for topic_id in ids))
+    found = asyncio.run(read_cluster(store, OLD))
+    topics = plan_topics(found, target=NEW, choice=Choice(), tiers=tiers).topics
+    plan = plan_offsets(
+        found, topics, target=NEW, choice=Choice(), partition_of=partition_for, restored_at_ms=0
+    )
+    assert (plan.groups, plan.share_groups) == ((), (GroupReport("q", 1, 1, 2),))
+    (saved,) = plan.share.snapshots[share_partition_for("q", ORDERS.topic_id, 0, 7)].groups["q"].values()
+    assert (saved.offset, saved.leader_epoch, saved.topic_id) == (60, 4, ORDERS.topic_id)
+
+
+def test_damaged_start_offsets_stop_the_restore_until_they_are_left_out() -> None:
+    store = with_share_state(dict([start_offset(ORDERS.topic_id, 0, 5)]))
+    store.objects[named(SHARE_GROUP_STATE, 50).partition(2).key(OffsetsName(3, 2))] = b"damaged"
+    assert SHARE_GROUP_STATE in planned(store).problems[0]
+    plan = planned(store, left_out=(SHARE_GROUP_STATE,))
+    assert (plan.problems, plan.share, len(plan.snapshots)) == ((), None, 4)

@@ -178,22 +178,18 @@ def test_scrubs_come_by_the_clock() -> None:
 def test_the_newest_offsets_snapshot_is_loaded_or_an_error_is_raised() -> None:
     async def test() -> None:
         world = World(led())
-        offsets = cast("Any", SimpleNamespace(topic="o", topic_id=UUID(int=8).bytes, index=4))
         keys = PartitionKeys(KEYS.cluster_id, "o", UUID(int=8), 4)
-        assert (
-            await world.tiering.newest_offsets(offsets.topic, UUID(bytes=offsets.topic_id), offsets.index)
-            is None
-        )
+        assert await world.tiering.newest_offsets(*keys[1:]) is None
         groups = {"g": {TopicPartition("t", 0): CommittedOffset(3, 1, "", 5)}}
         for sequence in (1, 2):
             snapshot = OffsetsSnapshot(4, OffsetsName(7, sequence), 9, groups)
             await write_offsets(world.bucket, keys, snapshot)
-        found = await world.tiering.newest_offsets(offsets.topic, UUID(bytes=offsets.topic_id), offsets.index)
+        found = await world.tiering.newest_offsets(*keys[1:])
         assert found is not None
         assert (found.name, found.groups) == (OffsetsName(7, 2), groups)
         world.bucket.objects[keys.key(OffsetsName(7, 3))] = b"damaged"
         with pytest.raises(RemoteCorrupt):
-            await world.tiering.newest_offsets(offsets.topic, UUID(bytes=offsets.topic_id), offsets.index)
+            await world.tiering.newest_offsets(*keys[1:])
         await world.close()
 
     virtually(test)
