@@ -1167,9 +1167,11 @@ spec:
                         'offsets.topic.replication.factor', 'offsets.topic.segment.bytes',
                         'transaction.state.log.num.partitions', 'transaction.state.log.replication.factor',
                         'transaction.state.log.min.isr', 'transaction.state.log.segment.bytes',
-                        'auto.leader.rebalance.enable', 'leader.imbalance.check.interval.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable'])
+                        'share.coordinator.state.topic.num.partitions',
+                        'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
+                        'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
+                        'leader.imbalance.check.interval.seconds', 'reassignment.max.partitions',
+                        'cluster.max.partitions', 'broker.max.partitions', 'auto.create.topics.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1188,28 +1190,32 @@ spec:
                         'offsets.topic.replication.factor', 'offsets.topic.segment.bytes',
                         'transaction.state.log.num.partitions', 'transaction.state.log.replication.factor',
                         'transaction.state.log.min.isr', 'transaction.state.log.segment.bytes',
-                        'auto.leader.rebalance.enable', 'leader.imbalance.check.interval.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
-                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
-                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
-                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
-                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
-                        'leader.replication.throttled.replicas or leader.imbalance.check.interval.seconds', 'loca':
-                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
-                        max.message.bytes', 'mess': 'message.timestamp.after.max.ms or message.timestamp.before.max.ms
-                        or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio or min.compaction.lag.ms or
-                        min.insync.replicas', 'prea': 'preallocate', 'remo': 'remote.log.copy.disable or
-                        remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
-                        retention.ms', 'segm': 'segment.bytes or segment.index.bytes or segment.jitter.ms or
-                        segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs': 'offsets.topic.num.partitions or
-                        offsets.topic.replication.factor or offsets.topic.segment.bytes', 'tran':
-                        'transaction.state.log.num.partitions or transaction.state.log.replication.factor or
-                        transaction.state.log.min.isr or transaction.state.log.segment.bytes', 'auto':
-                        'auto.leader.rebalance.enable or auto.create.topics.enable', 'reas':
-                        'reassignment.max.partitions', 'clus': 'cluster.max.partitions', 'brok':
-                        'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
-                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        'share.coordinator.state.topic.num.partitions',
+                        'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
+                        'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
+                        'leader.imbalance.check.interval.seconds', 'reassignment.max.partitions',
+                        'cluster.max.partitions', 'broker.max.partitions', 'auto.create.topics.enable']))[0]].map(k,
+                        'unknown config name: ' + k + [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or
+                        compression.lz4.level or compression.type or compression.zstd.level', 'dele':
+                        'delete.retention.ms', 'file': 'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms',
+                        'foll': 'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
+                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas or
+                        leader.imbalance.check.interval.seconds', 'loca': 'local.retention.bytes or local.retention.ms',
+                        'max.': 'max.compaction.lag.ms or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
+                        message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
+                        or min.compaction.lag.ms or min.insync.replicas', 'prea': 'preallocate', 'remo':
+                        'remote.log.copy.disable or remote.log.delete.on.disable or remote.storage.enable', 'rete':
+                        'retention.bytes or retention.ms', 'segm': 'segment.bytes or segment.index.bytes or
+                        segment.jitter.ms or segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs':
+                        'offsets.topic.num.partitions or offsets.topic.replication.factor or
+                        offsets.topic.segment.bytes', 'tran': 'transaction.state.log.num.partitions or
+                        transaction.state.log.replication.factor or transaction.state.log.min.isr or
+                        transaction.state.log.segment.bytes', 'shar': 'share.coordinator.state.topic.num.partitions or
+                        share.coordinator.state.topic.replication.factor or share.coordinator.state.topic.min.isr or
+                        share.coordinator.state.topic.segment.bytes', 'auto': 'auto.leader.rebalance.enable or
+                        auto.create.topics.enable', 'reas': 'reassignment.max.partitions', 'clus':
+                        'cluster.max.partitions', 'brok': 'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p))
+                        ? ' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -1702,6 +1708,54 @@ spec:
                       message: >-
                         transaction.state.log.segment.bytes: write bytes, or a size such as 64MiB (steps of 1024) or 1GB
                         (steps of 1000); at least 1048576 and at most 2147483647
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('share.coordinator.state.topic.num.partitions' in self) ||
+                        [string(self['share.coordinator.state.topic.num.partitions']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0)))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        share.coordinator.state.topic.num.partitions: write a whole number; at least 1 and at most 10000
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('share.coordinator.state.topic.replication.factor' in self) ||
+                        [string(self['share.coordinator.state.topic.replication.factor']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0)))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        share.coordinator.state.topic.replication.factor: write a whole number; at least 1 and at most
+                        32767
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('share.coordinator.state.topic.min.isr' in self) ||
+                        [string(self['share.coordinator.state.topic.min.isr']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0)))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        share.coordinator.state.topic.min.isr: write a whole number; at least 1 and at most 32767
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('share.coordinator.state.topic.segment.bytes' in self) ||
+                        [string(self['share.coordinator.state.topic.segment.bytes']).replace(' ', '')].all(x,
+                        [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c,
+                        x.endsWith(c)) ? (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') &&
+                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0))
+                        : (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib',
+                        'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
+                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
+                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
+                        2147483647.0)))))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        share.coordinator.state.topic.segment.bytes: write bytes, or a size such as 64MiB (steps of
+                        1024) or 1GB (steps of 1000); at least 1048576 and at most 2147483647
                     - rule: >-
                         oldSelf.orValue({}) == self || !('auto.leader.rebalance.enable' in self) ||
                         [string(self['auto.leader.rebalance.enable']).replace(' ', '')].all(x, x.lowerAscii() in
