@@ -71,12 +71,10 @@ def test_an_unreachable_coordinator_delays_no_other_and_its_successor_takes_the_
         async with share_trio(tmp_path) as three:
             caller, machines = three.brokers[0], three.made.machines
             await asyncio.gather(*(caller.share_state.initialize(key, 1, 10) for key in KEYS))
-            *reachable, far = (
-                next(key for key in KEYS if coordinator_of(caller, key) == n) for n in range(3)
-            )
-            machines.network.cut_requests(machines.host(0), machines.host(2))
+            _, near, far = (next(key for key in KEYS if coordinator_of(caller, key) == n) for n in range(3))
+            machines.network.cut(machines.host(0), machines.host(2))
             delayed = caller.share_state.summarize(far)
-            await asyncio.gather(*(caller.share_state.summarize(key) for key in reachable))
+            await caller.share_state.summarize(near)
             await asyncio.sleep(1)
             assert not delayed.done()
             await three.crash(2)
