@@ -219,6 +219,33 @@ CASES = [
         ApiKey.CONSUMER_GROUP_DESCRIBE,
         lambda _: {"group_ids": [GROUP], "include_authorized_operations": True},
     ),
+    Case(
+        ApiKey.SHARE_GROUP_HEARTBEAT,
+        lambda topic: {
+            "group_id": GROUP,
+            "member_id": "m",
+            "member_epoch": 1,
+            "subscribed_topic_names": [topic],
+        },
+    ),
+    Case(
+        ApiKey.SHARE_GROUP_DESCRIBE, lambda _: {"group_ids": [GROUP], "include_authorized_operations": True}
+    ),
+    Case(
+        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
+        lambda topic: {"groups": [{"group_id": GROUP, "topics": [{"topic_name": topic, "partitions": [0]}]}]},
+    ),
+    Case(
+        ApiKey.ALTER_SHARE_GROUP_OFFSETS,
+        lambda topic: {
+            "group_id": GROUP,
+            "topics": [{"topic_name": topic, "partitions": [{"partition_index": 0, "start_offset": 0}]}],
+        },
+    ),
+    Case(
+        ApiKey.DELETE_SHARE_GROUP_OFFSETS,
+        lambda topic: {"group_id": GROUP, "topics": [{"topic_name": topic}]},
+    ),
     Case(ApiKey.LIST_GROUPS, lambda _: {"states_filter": [], "types_filter": []}, silent=True),
     Case(
         ApiKey.LIST_GROUPS,

@@ -17,7 +17,7 @@ from tests.harness.group_requests import (
 from tests.harness.in_process import cluster, eventually, leads, run, running, until
 from tests.harness.trio import trio
 
-from strandline_broker.api.handlers import consumer_group_describe
+from strandline_broker.api import group_descriptions
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.coordinator import groups
@@ -76,7 +76,7 @@ def test_a_large_group_is_described_in_slices_from_one_snapshot(tmp_path, monkey
                 await ConsumerMember(name).beat(client)
             expected = await describe_consumer_group(client)
             members = broker.groups.shard("g")._groups.get("g").members
-            events, encode_row = [], consumer_group_describe.encode_row
+            events, encode_row = [], group_descriptions.encode_row
 
             def encode_member(*arguments):
                 events.append("member")
@@ -84,8 +84,8 @@ def test_a_large_group_is_described_in_slices_from_one_snapshot(tmp_path, monkey
                 asyncio.get_running_loop().call_soon(events.append, "pause")
                 return encode_row(*arguments)
 
-            monkeypatch.setattr(consumer_group_describe, "encode_row", encode_member)
-            monkeypatch.setattr(consumer_group_describe, "_SLICE_WORK", 1)
+            monkeypatch.setattr(group_descriptions, "encode_row", encode_member)
+            monkeypatch.setattr(group_descriptions, "_SLICE_WORK", 1)
             assert await describe_consumer_group(client) == expected
             assert events == ["member", "pause"] * 3
 

@@ -17,8 +17,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from strandline_broker.api.brokers import group_version
+from strandline_broker.api.brokers import group_version, share_version
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.records import MAX_STRING_BYTES
+from strandline_broker.group.requests import MAX_MESSAGE_LENGTH
 from strandline_broker.net.connection import Pending
 from strandline_broker.wire import cold
 
@@ -148,6 +150,31 @@ def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
             "The consumer group protocol needs group.version 1. Finish the upgrade of all brokers, or set "
             "group.protocol=classic.",
         )
+
+
+def check_share_groups(broker: BrokerApi) -> None:
+    """Raise KafkaError unless the APIs of KIP-932 are available."""
+    if not share_version(broker.view):
+        raise KafkaError(
+            ErrorCode.UNSUPPORTED_VERSION,
+            "Share groups need share.version 1. Finish the upgrade of all brokers.",
+        )
+
+
+def check_group_id(group_id: str) -> None:
+    """Raise KafkaError(INVALID_GROUP_ID) if the id is empty or too long for a record."""
+    if not 0 < len(group_id.encode()) <= MAX_STRING_BYTES:
+        raise KafkaError(ErrorCode.INVALID_GROUP_ID, f"A group id must have 1 to {MAX_STRING_BYTES} bytes.")
+
+
+def error_fields(code: ErrorCode, message: str = "") -> Row:
+    """Return the error code and the error message of a response or a row."""
+    return {"error_code": code, "error_message": message[:MAX_MESSAGE_LENGTH] or None}
+
+
+def share_offsets_error(code: ErrorCode, message: str = "") -> Body:
+    """Return an error response of AlterShareGroupOffsets or DeleteShareGroupOffsets."""
+    return {**error_fields(code, message), "responses": []}
 
 
 def name_of(view: ClusterCache, topic: Any) -> str | None:

@@ -16,9 +16,11 @@ from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
 from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
+from strandline_broker.coordinator.end_offsets import EndOffsets
 from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.config import SHARE_PARTITION_BYTES
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
 
@@ -28,16 +30,24 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
     from strandline_broker.cluster.view import Change, ClusterView
+    from strandline_broker.coordinator.share_lifecycle import ShareLifecycle
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.config import GroupConfig
     from strandline_broker.group.offsets import DeletedTopics
-    from strandline_broker.group.requests import CommitRequest, ConsumerHeartbeatRequest, JoinRequest
+    from strandline_broker.group.requests import (
+        CommitRequest,
+        ConsumerHeartbeatRequest,
+        JoinRequest,
+        ShareHeartbeatRequest,
+    )
     from strandline_broker.group.shard import GroupShard
     from strandline_broker.log.producers import Verification
     from strandline_broker.machine import Effects, ProducerEpoch, Ticket
+    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Marker
     from strandline_broker.seams.clock import Clock
+    from strandline_broker.share.state import ShareStateStore
     from strandline_tiered.offsets_snapshot import OffsetsSnapshot
 
 logger = logging.getLogger(__name__)
@@ -65,9 +75,18 @@ class GroupCoordinator:
         loop: asyncio.AbstractEventLoop,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         commit_timeout_ms: int,
+        connect: Callable[[int], Awaitable[PeerConnection]],
+        share_state: Callable[[], ShareStateStore],
         snapshots: SnapshotSource | None = None,
     ) -> None:
-        """`snapshots` reads offset snapshots from the bucket, and is None if this broker has no bucket."""
+        """`snapshots` reads offset snapshots from the bucket, and is None if this broker has no bucket.
+
+        `connect` connects to a broker by id. `share_state` is first called when a share group needs it.
+        """
+        self.end_offsets = EndOffsets(connect)
+        self._share_state = share_state
+        self._share_lifecycle: ShareLifecycle | None = None
+        self._loop = loop
         self._view = view
         self._partition_count = 0
         self._limits = GroupMemoryLimits()
@@ -82,7 +101,7 @@ class GroupCoordinator:
             loop=loop,
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
-            on_active=self._forget_offsets,
+            on_active=self._on_active,
             recoveries=None
             if snapshots is None
             else Recoveries(
@@ -117,6 +136,31 @@ class GroupCoordinator:
             ticket.reject(error.code)
             return
         self._runtime.run(slot, operation, verification)
+
+    @property
+    def share_lifecycle(self) -> ShareLifecycle:
+        """Changes the state of share groups. It is created on first use."""
+        if self._share_lifecycle is None:
+            from strandline_broker.coordinator.share_lifecycle import ShareLifecycle  # as in `_new_shard`
+
+            self._share_lifecycle = ShareLifecycle(self, self._share_state(), self._loop)
+        return self._share_lifecycle
+
+    def reserve_share_state(self, group_id: str, partition_count: int) -> None:
+        """Reserve memory for a share group's new partitions. Raises KafkaError."""
+        self._limits.reserve_share_state(self.shard(group_id), group_id, partition_count)
+
+    def delete_group(self, group_id: str, ticket: Ticket) -> None:
+        """Delete an empty group with its offsets or its share state. The ticket gets the entry in DeleteGroups."""
+        try:
+            is_share_group = self.shard(group_id).is_share_group(group_id)
+        except KafkaError as error:
+            ticket.reject(error.code)
+            return
+        if is_share_group:
+            self.share_lifecycle.submit(group_id, ticket, lambda: self.share_lifecycle.delete_group(group_id))
+        else:
+            self.run(group_id, ticket, lambda shard, now_ms: shard.delete_group(ticket, group_id, now_ms))
 
     def verify(self, group_id: str, producer: ProducerEpoch, *, bumps_epoch: bool) -> Verification:
         """Start verifying that a producer's transaction includes the group's partition (`Partition.verify`).
@@ -178,6 +222,14 @@ class GroupCoordinator:
         """Stop, and fail all waiting requests with NOT_COORDINATOR."""
         self._stop_listening()
         await self._runtime.close()
+        if self._share_lifecycle is not None:
+            await self._share_lifecycle.close()
+        self.end_offsets.close()
+
+    def _on_active(self, slot: Slot[GroupShard]) -> None:
+        self._forget_offsets(slot)
+        for group_id in slot.machine.share_group_ids():
+            self.share_lifecycle.resume(group_id)
 
     def _on_change(self, change: Change) -> None:
         if not change.substantial:
@@ -193,6 +245,7 @@ class GroupCoordinator:
         """Copy the group configs and the named topics from the view to the shards' metadata."""
         if self._view.state is not None:
             self._cluster.group_configs = self._view.state.group_configs
+        self._cluster.purged_ids = self._view.purged_ids
         for name in topic_names:
             topic = self._view.topic_by_name(name)
             if topic is None:
@@ -262,7 +315,7 @@ def _new_shard(config: GroupConfig, rng: random.Random, cluster: ClusterMetadata
 MAX_MEMBER_BYTES = 1 << 20
 """Limit on one member's metadata. The group record, which holds the metadata of all members, cannot be larger either."""
 MAX_METADATA_BYTES = 256 << 20
-"""Limit on the metadata of all members plus the group ids."""
+"""Limit on the metadata of all members plus the group ids and the partition lists of share groups."""
 MAX_MEMBERS = 100_000
 MAX_GROUPS = 100_000
 MAX_OFFSETS = 2_000_000
@@ -315,6 +368,19 @@ class GroupMemoryLimits:
             shard, request.group_id, request.member_id, size + sum(map(len, request.topic_names or ()))
         )
 
+    def reserve_share_member(self, shard: GroupShard, request: ShareHeartbeatRequest) -> None:
+        """Reserve memory for a heartbeat that adds a member or may enlarge it. Raises KafkaError like `reserve_member`."""
+        if request.member_epoch < 0 or not (request.topic_names or request.rack_id):
+            return
+        if request.member_epoch > 0 and shard.member_bytes(request.group_id, request.member_id) is None:
+            return  # the shard rejects it
+        texts = (request.member_id, request.client_id, request.rack_id or "", *(request.topic_names or ()))
+        self._reserve(shard, request.group_id, request.member_id, sum(map(len, texts)))
+
+    def reserve_share_state(self, shard: GroupShard, group_id: str, partition_count: int) -> None:
+        """Reserve memory for a share group's new partitions. Raises KafkaError(GROUP_MAX_SIZE_REACHED)."""
+        self._reserve_bytes(shard, group_id, partition_count * SHARE_PARTITION_BYTES, new_members=0)
+
     def _reserve(self, shard: GroupShard, group_id: str, member_id: str, size: int) -> None:
         if size > MAX_MEMBER_BYTES:
             raise LimitReached(
@@ -325,11 +391,14 @@ class GroupMemoryLimits:
         held = shard.member_bytes(group_id, member_id)
         if held is not None and size <= held:
             return
+        self._reserve_bytes(shard, group_id, size, new_members=int(held is None))
+
+    def _reserve_bytes(self, shard: GroupShard, group_id: str, size: int, *, new_members: int) -> None:
         members, total = self._members.get(shard, (0, 0))
         all_members = sum(count for count, _ in self._members.values())
         all_bytes = sum(taken for _, taken in self._members.values())
         is_new = not shard.has_group(group_id)
-        if held is None and all_members >= MAX_MEMBERS:
+        if new_members and all_members >= MAX_MEMBERS:
             raise _limit_error(
                 "group_members", f"this broker has reached its limit of {MAX_MEMBERS} group members"
             )
@@ -341,7 +410,7 @@ class GroupMemoryLimits:
         if is_new and self._groups >= MAX_GROUPS:
             raise _limit_error("groups", f"this broker has reached its limit of {MAX_GROUPS} groups")
         self._groups += is_new
-        self._members[shard] = members + (held is None), total + size + len(group_id)
+        self._members[shard] = members + new_members, total + size + len(group_id)
 
     def reserve_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
         """Reserve memory for a commit. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), which clients do not retry."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 _MS_PER_MINUTE = 60_000
+#: Approximate memory for one partition of a share group, including its entries in assignments.
+SHARE_PARTITION_BYTES = 256
 
 
 @dataclass(frozen=True, slots=True)

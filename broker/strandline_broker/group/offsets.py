@@ -50,6 +50,7 @@ from strandline_broker.group.requests import (
     TopicCommit,
     TopicPartitions,
 )
+from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.machine import Body, Ticket
 
 if TYPE_CHECKING:
@@ -353,6 +354,8 @@ def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
             return ErrorCode.NONE
         known = request.api_version >= _COMMIT_NOT_FOUND
         return ErrorCode.GROUP_ID_NOT_FOUND if known else ErrorCode.ILLEGAL_GENERATION
+    if isinstance(group, ShareGroup):
+        return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ConsumerGroup):
         return group.check_commit(request, transactional=False)
     if simple and group.state is GroupState.EMPTY:
@@ -379,6 +382,8 @@ def check_transactional_commit(group: Group | None, request: CommitRequest) -> E
     simple = request.generation_id < 0
     if group is None:
         return ErrorCode.NONE if simple else ErrorCode.ILLEGAL_GENERATION
+    if isinstance(group, ShareGroup):
+        return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ConsumerGroup):
         return group.check_commit(request, transactional=True)
     is_anonymous = not request.member_id and request.group_instance_id is None
@@ -500,7 +505,7 @@ def _matches_topic(topic: TopicPartitions, value: OffsetValue, deleted: DeletedT
 
 def check_delete(group: Group | None) -> ErrorCode:
     """Return why no offsets of this group may be deleted, or NONE."""
-    if group is None:
+    if group is None or isinstance(group, ShareGroup):
         return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ClassicGroup) and not group.is_empty and not group.uses_consumer_protocol:
         return ErrorCode.NON_EMPTY_GROUP
@@ -534,7 +539,7 @@ def delete(
 
 def _retention_start_ms(group: Group, value: OffsetValue) -> int | None:
     """Return when the offset's retention began, None while it may not expire."""
-    if isinstance(group, ConsumerGroup) or group.protocol_type is None:
+    if not isinstance(group, ClassicGroup) or group.protocol_type is None:
         return value.commit_timestamp_ms
     if group.state is GroupState.EMPTY:
         return value.commit_timestamp_ms if group.state_timestamp_ms == -1 else group.state_timestamp_ms

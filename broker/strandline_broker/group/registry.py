@@ -9,17 +9,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import classic_protocol, requests
 from strandline_broker.group.classic_group import ClassicGroup, GroupState, Member
 from strandline_broker.group.consumer.group import ConsumerGroup
-from strandline_broker.group.consumer.records import Key
 from strandline_broker.group.modern.group import Part, swap
+from strandline_broker.group.modern.keys import Key
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.records import GroupValue
+from strandline_broker.group.share.group import ShareGroup
 
-Group: TypeAlias = ClassicGroup | ConsumerGroup
+Group: TypeAlias = ClassicGroup | ConsumerGroup | ShareGroup
 
 
 class GroupRegistry:
@@ -39,6 +40,14 @@ class GroupRegistry:
     def get(self, group_id: str) -> Group | None:
         """Return the group as writers see it."""
         return self._groups.get(group_id)
+
+    def share_group(self, group_id: str) -> ShareGroup:
+        """Return a share group as writers see it. Raises KafkaError(GROUP_ID_NOT_FOUND)."""
+        group = self._groups.get(group_id)
+        if not isinstance(group, ShareGroup):
+            problem = "not found" if group is None else "is not a share group"
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {problem}.")
+        return group
 
     def ids(self) -> list[str]:
         """Return the ids of all groups that writers see."""
@@ -92,6 +101,11 @@ class GroupRegistry:
         group = self.create(group_id, out.now_ms)
         out.when_failed(lambda error, out: self.not_created(group, error, out))
         return group
+
+    def create_share_group(self, group_id: str, out: Outbox) -> None:
+        """Create a share group unless the id is in use. The caller writes the group's first record."""
+        if group_id not in self._groups:
+            self.replace(ShareGroup(group_id, self.cluster), out)
 
     def replace(self, group: Group, out: Outbox) -> None:
         """Add a group in place of any other with its id, whose tombstones are appended. The caller writes the new group."""
@@ -155,24 +169,24 @@ class GroupRegistry:
 
     # -- replaying -----------------------------------------------------------------------------------------------
 
-    def replay_consumer(self, key: Key, value: Any) -> None:
-        """Apply a consumer group's record from the log.
+    def replay_modern(self, kind: type[ConsumerGroup | ShareGroup], key: Key, value: Any) -> None:
+        """Apply a record of a consumer group or share group from the log.
 
         Compaction may have removed the tombstone between two groups with the same id. A value therefore replaces a group
         of another type, and a tombstone does not affect such a group.
         """
         group = self._groups.get(key.group_id)
-        if not isinstance(group, ConsumerGroup):
+        if not isinstance(group, kind):
             if value is None:
                 return
-            group = self._groups[key.group_id] = ConsumerGroup(key.group_id, self.cluster)
+            group = self._groups[key.group_id] = kind(key.group_id, self.cluster)
         if key.part is Part.EPOCH and value is None:
             del self._groups[key.group_id]
         else:
             group.apply(key.part, key.name, value)
 
     def replay(self, group_id: str, value: GroupValue | None) -> None:
-        """Apply a classic group's record from the log, by the rules of `replay_consumer`."""
+        """Apply a classic group's record from the log, by the rules of `replay_modern`."""
         if value is None:
             if isinstance(self._groups.get(group_id), ClassicGroup):
                 del self._groups[group_id]

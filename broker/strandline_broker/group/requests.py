@@ -106,6 +106,19 @@ class ConsumerHeartbeatRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class ShareHeartbeatRequest:
+    """One ShareGroupHeartbeat request. None means that a field is unchanged since the last heartbeat."""
+
+    group_id: str
+    member_id: str
+    member_epoch: int
+    rack_id: str | None = None
+    topic_names: frozenset[str] | None = None
+    client_id: str = ""
+    client_host: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class PartitionCommit:
     """The offset a client commits for one partition."""
 
@@ -173,7 +186,7 @@ _LEAVE_MANY = 3
 #: DescribeGroups returns GROUP_ID_NOT_FOUND from this version on (KIP-1043).
 _DESCRIBE_NOT_FOUND = 6
 #: Error messages quote ids that the client chose, and clients reject very long strings.
-_MAX_MESSAGE_LENGTH = 4_096
+MAX_MESSAGE_LENGTH = 4_096
 
 
 def join_error(member_id: str, error: ErrorCode) -> MutableBody:
@@ -248,7 +261,7 @@ def delete_offsets_error(error: ErrorCode) -> MutableBody:
 def consumer_heartbeat(
     member_id: str, epoch: int, interval_ms: int, assignment: Mapping[bytes, Iterable[int]] | None
 ) -> MutableBody:
-    """Return a ConsumerGroupHeartbeat response. An `assignment` of None means that it is unchanged."""
+    """Return a ConsumerGroupHeartbeat or ShareGroupHeartbeat response. An `assignment` of None is unchanged."""
     topics = [{"topic_id": key, "partitions": sorted(found)} for key, found in (assignment or {}).items()]
     return {
         "error_code": ErrorCode.NONE,
@@ -261,10 +274,10 @@ def consumer_heartbeat(
 
 
 def consumer_heartbeat_error(error: ErrorCode, message: str = "") -> MutableBody:
-    """Return a ConsumerGroupHeartbeat error response."""
+    """Return a ConsumerGroupHeartbeat or ShareGroupHeartbeat error response."""
     return {
         "error_code": error,
-        "error_message": message[:_MAX_MESSAGE_LENGTH] or None,
+        "error_message": message[:MAX_MESSAGE_LENGTH] or None,
         "member_id": None,
         "member_epoch": 0,
         "heartbeat_interval": 0,
@@ -273,10 +286,10 @@ def consumer_heartbeat_error(error: ErrorCode, message: str = "") -> MutableBody
 
 
 def consumer_describe_error(group_id: str, error: KafkaError) -> MutableBody:
-    """Return the ConsumerGroupDescribe entry for a group that cannot be described."""
+    """Return the ConsumerGroupDescribe or ShareGroupDescribe entry for a group that cannot be described."""
     return {
         "error_code": error.code,
-        "error_message": error.message[:_MAX_MESSAGE_LENGTH] or None,
+        "error_message": error.message[:MAX_MESSAGE_LENGTH] or None,
         "group_id": group_id,
         "group_state": "",
         "group_epoch": 0,

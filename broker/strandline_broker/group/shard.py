@@ -3,15 +3,15 @@
 This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
 returns an `Effects`.
 
-Consumer groups apply their records before the commit. Their responses therefore wait for the newest pending append of the
-shard, even if the request writes nothing, so that no member acts on a state that a failover could lose.
+Consumer groups and share groups apply their records before the commit. Their responses therefore wait for the shard's
+newest pending append, even if the request writes nothing, so that no member acts on a state that a failover could lose.
 """
 
 from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -23,6 +23,7 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import classic_members, heartbeat, membership, migration
 from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.modern.group import ModernGroup
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
 from strandline_broker.group.outbox import Append, FailureBody, Outbox, response_error
@@ -43,8 +44,14 @@ from strandline_broker.group.requests import (
     HeartbeatRequest,
     JoinRequest,
     LeaveRequest,
+    ShareHeartbeatRequest,
     SyncRequest,
 )
+from strandline_broker.group.share import heartbeat as share_heartbeat
+from strandline_broker.group.share import lifecycle
+from strandline_broker.group.share import records as share_records
+from strandline_broker.group.share.group import ShareGroup
+from strandline_broker.group.share.lifecycle import NamedPartition
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 from strandline_tiered.offsets_snapshot import Groups
 
@@ -98,9 +105,12 @@ class GroupShard:
             self._offsets.replay(subject, stored, offset, producer_id)
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
-        elif (named := consumer_records.decode_key(key)) is not None:
+        elif (named := consumer_records.KEYS.decode(key)) is not None:
             decoded = None if value is None else consumer_records.decode_value(named.part, value)
-            self._groups.replay_consumer(named, decoded)
+            self._groups.replay_modern(ConsumerGroup, named, decoded)
+        elif (named := share_records.KEYS.decode(key)) is not None:
+            decoded = None if value is None else share_records.decode_value(named.part, value)
+            self._groups.replay_modern(ShareGroup, named, decoded)
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""
@@ -113,6 +123,17 @@ class GroupShard:
         """
         return offsets.missing_records(self._offsets, groups)
 
+    def missing_share_records(
+        self, groups: Mapping[str, Iterable[NamedPartition]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records of an empty share group for each group that the shard lacks, to be appended and replayed.
+
+        `groups` has the partitions whose share state is restored from the bucket. Raises EncodeError.
+        """
+        for group_id, partitions in groups.items():
+            if not self.has_group(group_id):
+                yield from lifecycle.restored_records(ShareGroup(group_id, self._groups.cluster), partitions)
+
     def loaded(self, now_ms: int) -> Effects:
         """Finish loading: restart member sessions, rebalance oversized groups and schedule the expiry sweep."""
         out = self._outbox(now_ms)
@@ -120,6 +141,9 @@ class GroupShard:
         for group in self._groups.all():
             if isinstance(group, ConsumerGroup):
                 membership.start_timers(group, group.members, out)
+                continue
+            if isinstance(group, ShareGroup):
+                share_heartbeat.renew_sessions(group, group.members, out)
                 continue
             for member in group.members.values():
                 classic_protocol.renew_session(group, member, out)
@@ -152,14 +176,25 @@ class GroupShard:
 
     def consumer_heartbeat(self, ticket: Ticket, request: ConsumerHeartbeatRequest, now_ms: int) -> Effects:
         """Handle a ConsumerGroupHeartbeat that has passed `heartbeat.validate`."""
+        handle = partial(heartbeat.heartbeat, self._groups, request, self._rng)
+        return self._serve_heartbeat(ticket, request.group_id, handle, now_ms)
+
+    def share_heartbeat(self, ticket: Ticket, request: ShareHeartbeatRequest, now_ms: int) -> Effects:
+        """Handle a ShareGroupHeartbeat that has passed `share.heartbeat.validate`."""
+        handle = partial(share_heartbeat.heartbeat, self._groups, request)
+        return self._serve_heartbeat(ticket, request.group_id, handle, now_ms)
+
+    def _serve_heartbeat(
+        self, ticket: Ticket, group_id: str, handle: Callable[[Outbox], Body], now_ms: int
+    ) -> Effects:
         out = self._outbox(now_ms)
         try:
-            body = heartbeat.heartbeat(self._groups, request, self._rng, out)
+            body = handle(out)
         except KafkaError as error:
             out.abort(error.code)
             out.reply(ticket, requests.consumer_heartbeat_error(error.code, error.message))
             return self._finish(out)
-        if self._confirm_leadership(request.group_id, out):
+        if self._confirm_leadership(group_id, out):
             # A full disk or a small ISR rejects the record at once, and is no evidence of a successor.
             out.reply_when_committed(ticket, body, lambda _: body)
         else:
@@ -174,9 +209,9 @@ class GroupShard:
         coordinator before their sessions expire on it.
         """
         group = self._groups.get(group_id)
-        if out.effects.records or self._appends or not isinstance(group, ConsumerGroup):
+        if out.effects.records or self._appends or not isinstance(group, ModernGroup):
             return False
-        interval_ms = membership.session_timeout_ms(group, out) // _CONFIRMATIONS_PER_SESSION
+        interval_ms = group.session_timeout_ms(self.config) // _CONFIRMATIONS_PER_SESSION
         if abs(out.now_ms - self._confirmed_ms) < interval_ms:
             return False
         self._confirmed_ms = out.now_ms
@@ -212,13 +247,14 @@ class GroupShard:
         if error is ErrorCode.NONE and is_new and request.member_id:
             error = ErrorCode.UNKNOWN_MEMBER_ID
 
-        def failure(error: ErrorCode) -> Body:
-            return requests.for_join_version(
-                requests.join_error(request.member_id, error), request.api_version
-            )
+        def failure(error: ErrorCode, member_id: str = request.member_id) -> Body:
+            return requests.for_join_version(requests.join_error(member_id, error), request.api_version)
 
         if error is not ErrorCode.NONE:
             out.reply(ticket, failure(error))
+            return self._finish(out)
+        if isinstance(group, ShareGroup):
+            out.reply(ticket, failure(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, requests.UNKNOWN_MEMBER_ID))
             return self._finish(out)
         if is_new:
             if group is not None:
@@ -243,7 +279,7 @@ class GroupShard:
         group = self._groups.get(request.group_id)
         if not request.group_id:
             out.reply(ticket, requests.sync_error(ErrorCode.INVALID_GROUP_ID))
-        elif group is None:
+        elif group is None or isinstance(group, ShareGroup):
             out.reply(ticket, requests.sync_error(ErrorCode.UNKNOWN_MEMBER_ID))
         elif isinstance(group, ConsumerGroup):
             sync = partial(classic_members.sync, group, request, out)
@@ -258,7 +294,7 @@ class GroupShard:
         group = self._groups.get(request.group_id)
         if not request.group_id:
             error = ErrorCode.INVALID_GROUP_ID
-        elif group is None:
+        elif group is None or isinstance(group, ShareGroup):
             error = ErrorCode.UNKNOWN_MEMBER_ID
         elif isinstance(group, ConsumerGroup):
             renew = partial(classic_members.heartbeat, group, request, out)
@@ -275,7 +311,7 @@ class GroupShard:
         group = self._groups.get(request.group_id)
         if not request.group_id:
             out.reply(ticket, requests.leave_error(ErrorCode.INVALID_GROUP_ID))
-        elif group is None:
+        elif group is None or isinstance(group, ShareGroup):
             unknown = ErrorCode.UNKNOWN_MEMBER_ID
             leavers = ((leaver.member_id, leaver.group_instance_id, unknown) for leaver in request.members)
             out.reply(ticket, requests.leave(leavers, request.api_version))
@@ -338,6 +374,38 @@ class GroupShard:
             offsets.delete(group, self._offsets, ticket, request, out)
         return self._finish(out)
 
+    # -- share state ---------------------------------------------------------------------------------------------
+
+    def share_group(self, group_id: str) -> ShareGroup:
+        """Return a share group, for reading. Raises KafkaError(GROUP_ID_NOT_FOUND)."""
+        return self._groups.share_group(group_id)
+
+    def share_group_ids(self) -> list[str]:
+        """Return the ids of all share groups."""
+        return [group.group_id for group in self._groups.all() if isinstance(group, ShareGroup)]
+
+    def share_partitions(self) -> dict[str, list[NamedPartition]]:
+        """Return the result of `share_partitions_of` for every share group."""
+        return {group_id: self.share_partitions_of(group_id) for group_id in self.share_group_ids()}
+
+    def share_partitions_of(self, group_id: str) -> list[NamedPartition]:
+        """Return the partitions for which a group has initialized share state, without those of deleted topics."""
+        group = self._groups.get(group_id)
+        return lifecycle.initialized_partitions(group) if isinstance(group, ShareGroup) else []
+
+    def run_step(
+        self, ticket: Ticket, step: Callable[[GroupRegistry, Outbox], object], now_ms: int
+    ) -> Effects:
+        """Run a step of `share.lifecycle`. The ticket gets `{"error_code", "result"}` once its records are committed."""
+        out = self._outbox(now_ms)
+        try:
+            body = {"error_code": ErrorCode.NONE, "result": step(self._groups, out)}
+            self._reply_when_durable(ticket, body, requests.error_only, out)
+        except KafkaError as error:
+            out.abort(error.code)
+            out.reply(ticket, {"error_code": error.code, "error_message": error.message})
+        return self._finish(out)
+
     # -- sizes ---------------------------------------------------------------------------------------------------
 
     @property
@@ -371,6 +439,10 @@ class GroupShard:
     def is_consumer_group(self, group_id: str) -> bool:
         """Whether the group exists and uses the consumer protocol."""
         return isinstance(self._groups.get(group_id), ConsumerGroup)
+
+    def is_share_group(self, group_id: str) -> bool:
+        """Whether the group exists and is a share group."""
+        return isinstance(self._groups.get(group_id), ShareGroup)
 
     def member_bytes(self, group_id: str, member_id: str) -> int | None:
         """Return the size of a member's metadata, or None if there is no such member."""
@@ -412,7 +484,10 @@ class GroupShard:
     # -- requests about groups -----------------------------------------------------------------------------------
 
     def delete_group(self, ticket: Ticket, group_id: str, now_ms: int) -> Effects:
-        """Delete an empty group and its offsets; the ticket gets `{"group_id", "error_code"}`."""
+        """Delete an empty group and its offsets; the ticket gets `{"group_id", "error_code"}`.
+
+        The caller deletes a share group's state first.
+        """
         out = self._outbox(now_ms)
 
         def result(error: ErrorCode) -> Body:
@@ -421,7 +496,7 @@ class GroupShard:
         group = self._groups.get(group_id)
         if group is None:
             out.reply(ticket, result(ErrorCode.GROUP_ID_NOT_FOUND))
-        elif not group.is_empty:
+        elif not group.is_empty or (isinstance(group, ShareGroup) and group.state_topics):
             out.reply(ticket, result(ErrorCode.NON_EMPTY_GROUP))
         else:
             for key in self._offsets.keys_of_group(group_id):
@@ -449,6 +524,13 @@ class GroupShard:
             problem = "not found" if group is None else "is not a consumer group"
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {problem}.")
         return group.describe()
+
+    def describe_share_group(self, group_id: str) -> Body:
+        """Return one entry of ShareGroupDescribe's `groups`, as `ShareGroup.describe` does.
+
+        Raises KafkaError(GROUP_ID_NOT_FOUND).
+        """
+        return self._groups.share_group(group_id).describe()
 
     def list_groups(self, states: Collection[str] = (), types: Collection[str] = ()) -> list[dict[str, Any]]:
         """Return the entries of ListGroups. Filters are case-insensitive, and an empty filter matches everything."""
@@ -490,7 +572,7 @@ class GroupShard:
         out = self._outbox(now_ms)
         if isinstance(token, Append) and token in self._appends:
             if token.undo and token is not next(reversed(self._appends)):
-                raise RuntimeError("a change of a consumer group failed after later records were appended")
+                raise RuntimeError("a change of a group failed after later records were appended")
             del self._appends[token]
             self._offsets.failed_changes(token.offsets)
             error = response_error(error)
@@ -516,6 +598,8 @@ class GroupShard:
                 pass  # deleted meanwhile
             elif isinstance(group, ConsumerGroup):
                 membership.on_timer(self._groups, group, key, out)
+            elif isinstance(group, ShareGroup):
+                share_heartbeat.on_timer(group, key, out)
             elif key[0] == classic_protocol.SESSION:
                 classic_protocol.on_session_timer(group, key[2], out)
             elif key[0] == classic_protocol.JOIN:
@@ -556,6 +640,9 @@ class GroupShard:
                 break
             group = self._groups.get(self._to_sweep.popleft())
             if group is None:
+                continue
+            if isinstance(group, ShareGroup):
+                lifecycle.forget_purged(group, out)
                 continue
             emptied = offsets.expire_group(group, self._offsets, _SLICE_RECORDS, out)
             if emptied and group.is_empty:

@@ -80,6 +80,8 @@ class Coordinators:
             loop=loop,
             run_blocking=run_blocking,
             commit_timeout_ms=config.offsets_commit_timeout_ms,
+            connect=connect,
+            share_state=lambda: self.share_state,
             snapshots=snapshots,
         )
         self.marker_writer = MarkerWriter(replicas, self.groups, clock)

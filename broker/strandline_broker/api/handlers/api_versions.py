@@ -1,7 +1,8 @@
 """ApiVersions (key 18), versions 0-4.
 
-Differences from Kafka: the features (KIP-584) are `group.version` and `transaction.version`. Their levels cannot be set;
-each is the highest that all brokers support. A request of an unknown version gets a v0 response with the full API list.
+Differences from Kafka: the features (KIP-584) are `group.version`, `share.version` and `transaction.version`. Their levels
+cannot be set; each is the highest that all brokers support. A request of an unknown version gets a v0 response with the
+full API list.
 
 Version notes: v3 flexible, client software name and version (INVALID_REQUEST if malformed) and features; v4 includes
 features whose minimum level is 0.
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.api.brokers import group_version, transaction_version
+from strandline_broker.api.brokers import group_version, share_version, transaction_version
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_broker.wire.api_versions import (
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 KEY = ApiKey.API_VERSIONS
 
 GROUP_VERSION = "group.version"
+SHARE_VERSION = "share.version"
 TRANSACTION_VERSION = "transaction.version"
 _MAX_SOFTWARE_LENGTH = 255
 _UNKNOWN_VERSION = -1
@@ -45,10 +47,15 @@ def features(view: ClusterCache) -> Features:
 
     Features change only when a broker starts, which also increases the epoch. All brokers compute the same epoch.
     """
-    levels = ((GROUP_VERSION, group_version(view)), (TRANSACTION_VERSION, transaction_version(view)))
+    levels = (
+        (GROUP_VERSION, group_version(view)),
+        (SHARE_VERSION, share_version(view)),
+        (TRANSACTION_VERSION, transaction_version(view)),
+    )
     return Features(
         supported=(
             (GROUP_VERSION, 0, 1),
+            (SHARE_VERSION, 0, 1),
             (TRANSACTION_VERSION, 0, EPOCH_PER_TRANSACTION),
         ),
         finalized=tuple((name, level) for name, level in levels if level),

@@ -9,7 +9,7 @@ Version notes: v2 flexible.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import DELETE_GROUP
@@ -18,16 +18,11 @@ from strandline_broker.api.groups import PendingGroupRequest, ResponseCollector
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
-if TYPE_CHECKING:
-    from strandline_broker.api.groups import SharedTicket
-    from strandline_broker.group.shard import GroupShard
-    from strandline_broker.machine import Effects
-
 KEY = ApiKey.DELETE_GROUPS
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping[str, Any]:
-    """Delete groups that have no members."""
+    """Delete groups that have no members, with their offsets or share state."""
     rejected, group_ids = [], []
     for group_id in dict.fromkeys(request.body.groups_names):
         denial = broker.access.denial(request.connection, DELETE_GROUP, group_id)
@@ -44,13 +39,8 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping
     )
     collector = ResponseCollector(ticket, len(group_ids), lambda results: {"results": [*results, *rejected]})
     for index, group_id in enumerate(group_ids):
-        part = collector.ticket(index, _error_result(group_id))
-        broker.groups.run(group_id, part, _deletion(group_id, part))
+        broker.groups.delete_group(group_id, collector.ticket(index, _error_result(group_id)))
     return ticket
-
-
-def _deletion(group_id: str, ticket: SharedTicket) -> Callable[[GroupShard, int], Effects]:
-    return lambda shard, now_ms: shard.delete_group(ticket, group_id, now_ms)
 
 
 def _error_result(group_id: str) -> Callable[[ErrorCode], Mapping[str, Any]]:

@@ -100,6 +100,12 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
     return {"topics": topics}
 
 
+def latest_offset(partition: PartitionHandle) -> int:
+    """Return the high watermark of a partition that this broker leads. Raises KafkaError(OFFSET_NOT_AVAILABLE)."""
+    _check_high_watermark(partition)
+    return partition.high_watermark
+
+
 def _reads_records(timestamp: int) -> bool:
     return timestamp >= 0 or timestamp == MAX_TIMESTAMP
 

@@ -18,6 +18,7 @@ from collections import Counter
 from typing import Any
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import records
 from strandline_broker.group.consumer.records import Current, Member, MemberState, Resolved
 from strandline_broker.group.modern.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignor
@@ -37,15 +38,13 @@ _ENTRY_BYTES = 32
 
 
 class ConsumerGroup(ModernGroup[Member]):
-    """One consumer group. `readable` and `predecessor` belong to `GroupRegistry`."""
+    """One consumer group."""
 
     group_type = "consumer"
     protocol_type = "consumer"
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         super().__init__(group_id, cluster)
-        self.readable = True
-        self.predecessor: Any = None  # a group of either type
         self.resolved: dict[str, Resolved] = {}
         self.resolving: Computation[dict[str, Resolved]] | None = None
         # The patterns, pattern version and time of the last result, if the log rejected it as too large.
@@ -67,7 +66,7 @@ class ConsumerGroup(ModernGroup[Member]):
 
     def encode(self, part: Part, name: str, value: Any) -> tuple[bytes, bytes | None]:
         """See `ModernGroup.encode`."""
-        key = records.encode_key(self.group_id, part, name)
+        key = records.KEYS.encode(self.group_id, part, name)
         return key, None if value is None else records.encode_value(part, value)
 
     def apply(self, part: Part, name: str, value: Any) -> Any:
@@ -115,7 +114,7 @@ class ConsumerGroup(ModernGroup[Member]):
             (Part.PATTERN, self.resolved),
             (Part.EPOCH, ("",)),
         ):
-            for key in records.encode_keys(self.group_id, part, names):
+            for key in records.KEYS.encode_all(self.group_id, part, names):
                 out.record(key, None)
 
     # -- queries -------------------------------------------------------------------------------------------------
@@ -137,6 +136,10 @@ class ConsumerGroup(ModernGroup[Member]):
     def assignor_name(self) -> str:
         """The assignor that most members request. The default wins a tie."""
         return max(ASSIGNORS, key=lambda name: (self._assignor_votes[name], name == DEFAULT_ASSIGNOR))
+
+    def default_times_ms(self, config: GroupConfig) -> tuple[int, int]:
+        """See `ModernGroup.default_times_ms`."""
+        return config.consumer_session_timeout_ms, config.consumer_heartbeat_interval_ms
 
     def assignor(self) -> Assignor:
         """See `ModernGroup.assignor`."""
@@ -175,14 +178,7 @@ class ConsumerGroup(ModernGroup[Member]):
             (member_id, member, self.current(member_id), self.targets.get(member_id, {}))
             for member_id, member in self.members.items()
         ]
-        return {
-            "error_code": ErrorCode.NONE,
-            "error_message": None,
-            "group_id": self.group_id,
-            "group_state": self.state_name,
-            "group_epoch": self.epoch,
-            "assignment_epoch": self.assignment_epoch,
-            "assignor_name": self.assignor_name,
+        return self.describe_epochs(self.state_name, self.assignor_name) | {
             "members": (
                 {
                     "member_id": member_id,

@@ -28,6 +28,7 @@ from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.group.requests import ConsumerHeartbeatRequest, MutableBody, consumer_heartbeat
+from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.seams.randomness import new_uuid
 
 #: From this version on, the client generates its member id (KIP-1082).
@@ -111,17 +112,9 @@ def heartbeat(
     return consumer_heartbeat(
         member_id,
         current.epoch,
-        _heartbeat_interval_ms(group, out),
+        group.heartbeat_interval_ms(out.config),
         current.assigned if is_full or has_changed else None,
     )
-
-
-def _heartbeat_interval_ms(group: ConsumerGroup, out: Outbox) -> int:
-    default = out.config.consumer_heartbeat_interval_ms
-    interval_ms = group.cluster.milliseconds(group.group_id, "consumer.heartbeat.interval.ms", default)
-    # One of the two values may come from the group and the other from the broker, so they were not validated together.
-    timeout_ms = membership.session_timeout_ms(group, out)
-    return interval_ms if interval_ms < timeout_ms else max(timeout_ms // 3, 1)
 
 
 def _find_group(groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: Outbox) -> ConsumerGroup:
@@ -129,7 +122,7 @@ def _find_group(groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: O
     found = groups.get(request.group_id)
     if isinstance(found, ConsumerGroup):
         return found
-    if request.member_epoch != JOIN_EPOCH:
+    if request.member_epoch != JOIN_EPOCH or isinstance(found, ShareGroup):
         problem = "not found" if found is None else "is not a consumer group"
         raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {request.group_id} {problem}.")
     if found is None or found.is_empty:

@@ -31,16 +31,10 @@ _TIMEOUTS = {
 }
 
 
-def session_timeout_ms(group: ConsumerGroup, out: Outbox) -> int:
-    """Return the session timeout of the members that use ConsumerGroupHeartbeat."""
-    default = out.config.consumer_session_timeout_ms
-    return group.cluster.milliseconds(group.group_id, "consumer.session.timeout.ms", default)
-
-
 def renew_session(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
     """Restart a member's session timer."""
     classic = group.members[member_id].classic
-    timeout_ms = session_timeout_ms(group, out) if classic is None else classic.session_timeout_ms
+    timeout_ms = group.session_timeout_ms(out.config) if classic is None else classic.session_timeout_ms
     out.arm((SESSION, group.group_id, member_id), timeout_ms)
 
 

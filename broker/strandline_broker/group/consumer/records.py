@@ -14,7 +14,7 @@ All values have version 0. Type 8 has the assignment epochs of KIP-1251 in a tag
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import IntEnum
 from types import MappingProxyType
 from typing import Any, NamedTuple, TypeAlias
@@ -23,23 +23,23 @@ from strandline_broker.errors import DecodeError
 from strandline_broker.group.modern import codec
 from strandline_broker.group.modern.codec import NO_TAGS, Reader
 from strandline_broker.group.modern.group import GroupEpoch, Part
-from strandline_broker.group.records import encode_string
+from strandline_broker.group.modern.keys import KeyFormat
 from strandline_broker.wire import primitives as p
 
 #: By topic id and partition, the member epoch in which the member received the partition. No topic is empty.
 Owned: TypeAlias = Mapping[bytes, Mapping[int, int]]
 NOTHING: Owned = MappingProxyType({})
 
-_KEY_TYPES = {
-    Part.EPOCH: 3,
-    Part.MEMBER: 5,
-    Part.TARGET_EPOCH: 6,
-    Part.TARGET: 7,
-    Part.CURRENT: 8,
-    Part.PATTERN: 16,
-}
-_PARTS = {key_type: part for part, key_type in _KEY_TYPES.items()}
-_UNNAMED = (Part.EPOCH, Part.TARGET_EPOCH)
+KEYS = KeyFormat(
+    {
+        Part.EPOCH: 3,
+        Part.MEMBER: 5,
+        Part.TARGET_EPOCH: 6,
+        Part.TARGET: 7,
+        Part.CURRENT: 8,
+        Part.PATTERN: 16,
+    }
+)
 _NULL, _PRESENT = b"\x00", b"\x01"
 
 
@@ -88,38 +88,6 @@ class Resolved(NamedTuple):
     topics: frozenset[str]
     version: int
     timestamp_ms: int
-
-
-class Key(NamedTuple):
-    """A record key. `name` is a member id, a regular expression or empty."""
-
-    group_id: str
-    part: Part
-    name: str
-
-
-def encode_key(group_id: str, part: Part, name: str) -> bytes:
-    """Encode a record key."""
-    key = p.INT16.pack(_KEY_TYPES[part]) + encode_string(group_id)
-    return key if part in _UNNAMED else key + encode_string(name)
-
-
-def encode_keys(group_id: str, part: Part, names: Iterable[str]) -> list[bytes]:
-    """Encode many keys of one type, faster than `encode_key` does."""
-    prefix = p.INT16.pack(_KEY_TYPES[part]) + encode_string(group_id)
-    return [prefix] if part in _UNNAMED else [prefix + encode_string(name) for name in names]
-
-
-def decode_key(key: bytes) -> Key | None:
-    """Decode a record key, or return None if it is not a consumer group's. Raises DecodeError."""
-    try:
-        part = _PARTS.get(p.INT16.unpack_from(key)[0])
-        if part is None:
-            return None
-        group_id, position = p.read_string(key, 2)
-        return Key(group_id, part, "" if part in _UNNAMED else p.read_string(key, position)[0])
-    except p.MALFORMED as error:
-        raise DecodeError(f"malformed key in the offsets topic: {error}") from error
 
 
 def encode_value(part: Part, value: Any) -> bytes:

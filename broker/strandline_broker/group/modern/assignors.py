@@ -45,7 +45,7 @@ def assign_range(members: Sequence[Subscriber]) -> Computation[list[Assignment]]
         key=lambda i: (members[i].instance_id is None, members[i].instance_id or members[i].member_id),
     )
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
-    for topic, subscribers in (yield from _subscribers_by_topic(members, order)):
+    for topic, subscribers in (yield from subscribers_by_topic(members, order)):
         quota, extra = divmod(topic.partition_count, len(subscribers))
         start = 0
         for rank, index in enumerate(subscribers[: topic.partition_count]):
@@ -74,7 +74,7 @@ ASSIGNORS: Mapping[str, Assignor] = {"uniform": assign_uniform, "range": assign_
 DEFAULT_ASSIGNOR = "uniform"
 
 
-def _subscribers_by_topic(
+def subscribers_by_topic(
     members: Sequence[Subscriber], order: Sequence[int]
 ) -> Computation[list[tuple[Topic, Sequence[int]]]]:
     """Return each topic with the indexes of its subscribers, in the given order."""
@@ -173,7 +173,7 @@ def _balance(
     members: Sequence[Subscriber], drafts: list[_Draft], taken: Mapping[bytes, set[int]]
 ) -> Computation[None]:
     """Balance members with different subscriptions, until no single move brings two members closer together."""
-    topics = yield from _subscribers_by_topic(members, range(len(members)))
+    topics = yield from subscribers_by_topic(members, range(len(members)))
     # Topics with few subscribers leave little choice, so they are placed first.
     topics.sort(key=lambda entry: (len(entry[1]), entry[0].name))
     loads = yield from _count(drafts)

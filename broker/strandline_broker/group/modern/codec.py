@@ -41,7 +41,12 @@ def int32s(numbers: Collection[int]) -> bytes:
 
 def first_tag(data: bytes | None) -> bytes:
     """Encode a structure's tagged fields, with `data` as tag 0 unless it is None."""
-    return NO_TAGS if data is None else b"\x01\x00" + p.encode_uvarint(len(data)) + data
+    return NO_TAGS if data is None else tag(0, data)
+
+
+def tag(number: int, data: bytes) -> bytes:
+    """Encode a structure's tagged fields, of which `number` is the only one."""
+    return b"\x01" + p.encode_uvarint(number) + p.encode_uvarint(len(data)) + data
 
 
 def assignment(partitions: Assignment) -> bytes:
@@ -100,8 +105,12 @@ class Reader:
 
     def first_tag(self) -> Reader | None:
         """Read a structure's tagged fields, and return a reader for tag 0 if it is present."""
+        return self.tag(0)
+
+    def tag(self, number: int) -> Reader | None:
+        """Read a structure's tagged fields, and return a reader for one of them if it is present."""
         tags, self._position = p.read_tagged_fields(self._data, self._position)
-        return Reader(bytes(tags[0])) if 0 in tags else None
+        return Reader(bytes(tags[number])) if number in tags else None
 
     def assignment(self) -> Mapping[bytes, frozenset[int]]:
         """Read an array of (topic id, partitions)."""

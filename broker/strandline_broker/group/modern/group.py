@@ -16,8 +16,10 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from enum import Enum, auto
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, ClassVar, Generic, NamedTuple, Protocol, TypeVar
 
+from strandline_broker.errors import ErrorCode
+from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.modern.assignors import Assignment, Assignor
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.outbox import Outbox
@@ -35,6 +37,7 @@ class Part(Enum):
     TARGET = auto()  # member id: `Assignment`
     CURRENT = auto()  # member id: the member's epoch and current assignment
     PATTERN = auto()  # regular expression: the topics that it matches
+    STATE_TOPICS = auto()  # no name: the topics for which a share group has state
 
 
 class GroupEpoch(NamedTuple):
@@ -80,11 +83,19 @@ def swap(table: dict[str, V], name: str, value: V | None) -> V | None:
 
 
 class ModernGroup(ABC, Generic[M]):
-    """A group with members of type `M`. Subclasses define the record formats and the members' current assignments."""
+    """A group with members of type `M`. Subclasses define the record formats and the members' current assignments.
+
+    `readable` and `predecessor` belong to `GroupRegistry`.
+    """
+
+    #: The type that ListGroups shows, which is also the prefix of the group's configs.
+    group_type: ClassVar[str]
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         self.group_id = group_id
         self.cluster = cluster
+        self.readable = True
+        self.predecessor: Any = None  # a group of any type
         self.epoch = 0
         self.metadata_hash = 0
         self.assignment_epoch = 0
@@ -104,6 +115,25 @@ class ModernGroup(ABC, Generic[M]):
     @abstractmethod
     def assignor(self) -> Assignor:
         """Return the assignor for the next target assignment."""
+
+    @abstractmethod
+    def default_times_ms(self, config: GroupConfig) -> tuple[int, int]:
+        """Return the broker's session timeout and heartbeat interval for this type of group."""
+
+    def session_timeout_ms(self, config: GroupConfig) -> int:
+        """Return the members' session timeout. A classic member has its own."""
+        default, _ = self.default_times_ms(config)
+        return self.cluster.milliseconds(self.group_id, f"{self.group_type}.session.timeout.ms", default)
+
+    def heartbeat_interval_ms(self, config: GroupConfig) -> int:
+        """Return the members' heartbeat interval."""
+        _, default = self.default_times_ms(config)
+        interval_ms = self.cluster.milliseconds(
+            self.group_id, f"{self.group_type}.heartbeat.interval.ms", default
+        )
+        # One of the two values may come from the group and the other from the broker, so they were not validated together.
+        timeout_ms = self.session_timeout_ms(config)
+        return interval_ms if interval_ms < timeout_ms else max(timeout_ms // 3, 1)
 
     def matched_topics(self, member: M) -> frozenset[str]:
         """Return the topics to which a member subscribes other than by name."""
@@ -168,6 +198,18 @@ class ModernGroup(ABC, Generic[M]):
     def rewrite_epoch(self, out: Outbox) -> None:
         """Append a record that changes nothing."""
         out.record(*self.encode(Part.EPOCH, "", GroupEpoch(self.epoch, self.metadata_hash)))
+
+    def describe_epochs(self, state_name: str, assignor_name: str) -> dict[str, Any]:
+        """Return the group's entry in the describe APIs, without its members."""
+        return {
+            "error_code": ErrorCode.NONE,
+            "error_message": None,
+            "group_id": self.group_id,
+            "group_state": state_name,
+            "group_epoch": self.epoch,
+            "assignment_epoch": self.assignment_epoch,
+            "assignor_name": assignor_name,
+        }
 
     def describe_assignment(self, assignment: Mapping[bytes, Iterable[int]]) -> dict[str, Any]:
         """Return an assignment as the describe APIs show it, without topics that no longer exist."""

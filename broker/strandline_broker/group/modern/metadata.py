@@ -7,8 +7,9 @@ change costs nothing for a group until one of its members sends a request.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
+from uuid import UUID
 
 from strandline_broker.wire.primitives import INT32
 
@@ -25,7 +26,7 @@ class Topic(NamedTuple):
 
 
 class ClusterMetadata:
-    """Topics by name and id, and group configs by group id.
+    """Topics by name and id, the ids of recently purged topics, and group configs by group id.
 
     `version` changes with every change of a topic. `pattern_version` changes when a regular expression may match more
     topics than before. It is stored in records, so each process should start it at a different value.
@@ -35,6 +36,7 @@ class ClusterMetadata:
         self.by_name: dict[str, Topic] = {}
         self.by_id: dict[bytes, Topic] = {}
         self.group_configs: Mapping[str, Mapping[str, str]] = {}
+        self.purged_ids: Collection[UUID] = ()
         self.version = 0
         self.pattern_version = pattern_version
 

@@ -1,0 +1,64 @@
+"""Builds the responses of ConsumerGroupDescribe and ShareGroupDescribe, in slices because groups can be large."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator
+
+from strandline_broker.api.answer_rows import encode_limited_rows
+from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC, NOT_REQUESTED
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.requests import consumer_describe_error
+from strandline_broker.machine import Body
+from strandline_broker.security.acl import ResourceType
+from strandline_broker.wire.cold import encode_row
+
+# Approximate microseconds of work between two pauses, for one member, and for each topic in its assignments.
+_SLICE_WORK = 3_000
+_MEMBER_WORK = 12
+_TOPIC_WORK = 3
+
+
+def describe_groups(
+    broker: BrokerApi, request: Request, look_up: Callable[[str], Body]
+) -> Body | Awaitable[Body]:
+    """Return a row for each distinct group. `look_up` returns a group's description, or raises KafkaError."""
+    return encode_limited_rows(
+        request,
+        "groups",
+        dict.fromkeys(request.body.group_ids),
+        describe=lambda group_id: _describe(broker, request, group_id, look_up),
+        error_row=consumer_describe_error,
+        build_response=lambda rows: {"groups": rows},
+    )
+
+
+def _describe(
+    broker: BrokerApi, request: Request, group_id: str, look_up: Callable[[str], Body]
+) -> Generator[None, None, Body]:
+    """Build a group's row, with pauses between slices of its members."""
+    access, connection = broker.access, request.connection
+    try:
+        access.check(connection, DESCRIBE_GROUP, group_id)
+        if not group_id:
+            raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+        group = look_up(group_id)
+        members, work = [], 0
+        authorized: set[str] = set()
+        for member in group["members"]:
+            if work >= _SLICE_WORK:
+                work = 0
+                yield
+            assignments = filter(None, (member["assignment"], member.get("target_assignment")))
+            for topic in (topic for assignment in assignments for topic in assignment["topic_partitions"]):
+                if topic["topic_name"] not in authorized:
+                    access.check(connection, DESCRIBE_TOPIC, topic["topic_name"])
+                    authorized.add(topic["topic_name"])
+                work += _TOPIC_WORK + len(topic["partitions"]) // 8
+            members.append(encode_row(request.api_key, request.version, "groups.members", member))
+            work += _MEMBER_WORK + len(member["subscribed_topic_names"]) // 4
+    except KafkaError as error:
+        return consumer_describe_error(group_id, error)
+    wanted = request.body.include_authorized_operations
+    allowed = access.operations(connection, ResourceType.GROUP, group_id) if wanted else NOT_REQUESTED
+    return {**group, "members": members, "authorized_operations": allowed}

@@ -1,0 +1,84 @@
+"""AlterShareGroupOffsets (key 91), version 0 (KIP-932).
+
+Differences from Kafka: a negative start offset gets INVALID_REQUEST. As in Kafka, the group must be empty, and is created
+if it does not exist.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.groups import (
+    ZERO_UUID,
+    PendingGroupRequest,
+    Row,
+    check_group_id,
+    check_share_groups,
+    error_fields,
+    share_offsets_error,
+)
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.machine import Body
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.ALTER_SHARE_GROUP_OFFSETS
+
+
+def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
+    """Set the start offsets of a share group, and discard its acknowledgements and delivery counts."""
+    group_id = request.body.group_id
+    try:
+        check_share_groups(broker)
+        broker.access.check(request.connection, READ_GROUP, group_id)
+        check_group_id(group_id)
+    except KafkaError as error:
+        return share_offsets_error(error.code, error.message)
+    start_offsets: dict[tuple[bytes, int], int] = {}
+    topics = [_check_topic(broker, request, topic, start_offsets) for topic in request.body.topics]
+    codes = {row["error_code"] for topic in topics for row in topic["partitions"]}
+    if codes == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
+        return {**error_fields(ErrorCode.NONE), "responses": topics}
+    lifecycle = broker.groups.share_lifecycle
+
+    async def reset() -> Body:
+        try:
+            outcomes = await lifecycle.reset_offsets(group_id, start_offsets)
+        except KafkaError as error:
+            return share_offsets_error(error.code, error.message)
+        for topic in topics:
+            for row in topic["partitions"]:
+                if not row["error_code"]:
+                    key = topic["topic_id"].bytes, row["partition_index"]
+                    row |= error_fields(outcomes.get(key, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+        return {**error_fields(ErrorCode.NONE), "responses": topics}
+
+    ticket = PendingGroupRequest(request, share_offsets_error)
+    lifecycle.submit(group_id, ticket, reset)
+    return ticket
+
+
+def _check_topic(
+    broker: BrokerApi, request: Request, topic: Any, start_offsets: dict[tuple[bytes, int], int]
+) -> Row:
+    """Return a topic's entry in the response, and add its valid partitions to `start_offsets`."""
+    denial = broker.access.denial(request.connection, READ_TOPIC, topic.topic_name)
+    found = None if denial else broker.view.topic_by_name(topic.topic_name)
+    rows = []
+    for part in topic.partitions:
+        if denial is not None:
+            fields = error_fields(denial.code, denial.message)
+        elif found is None or not 0 <= part.partition_index < found.partition_count:
+            fields = error_fields(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        elif part.start_offset < 0:
+            fields = error_fields(
+                ErrorCode.INVALID_REQUEST,
+                "A start offset cannot be negative. To return to share.auto.offset.reset, delete the group's offsets.",
+            )
+        else:
+            fields = error_fields(ErrorCode.NONE)
+            start_offsets[found.topic_id.bytes, part.partition_index] = part.start_offset
+        rows.append({"partition_index": part.partition_index, **fields})
+    topic_id = ZERO_UUID if found is None else found.topic_id
+    return {"topic_name": topic.topic_name, "topic_id": topic_id, "partitions": rows}

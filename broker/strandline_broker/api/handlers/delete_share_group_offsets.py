@@ -1,0 +1,72 @@
+"""DeleteShareGroupOffsets (key 92), version 0 (KIP-932).
+
+Differences from Kafka: a deletion that fails halfway is completed in the background.
+"""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from strandline_broker.api.authorization import DELETE_GROUP, READ_TOPIC
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.groups import (
+    ZERO_UUID,
+    PendingGroupRequest,
+    Row,
+    check_group_id,
+    check_share_groups,
+    error_fields,
+    share_offsets_error,
+)
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.machine import Body
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.DELETE_SHARE_GROUP_OFFSETS
+
+
+def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
+    """Delete the state of an empty share group for some topics."""
+    group_id = request.body.group_id
+    try:
+        check_share_groups(broker)
+        broker.access.check(request.connection, DELETE_GROUP, group_id)
+        check_group_id(group_id)
+    except KafkaError as error:
+        return share_offsets_error(error.code, error.message)
+    rows: list[Row] = []
+    names: dict[bytes, str] = {}
+    for name in dict.fromkeys(topic.topic_name for topic in request.body.topics):
+        if (denial := broker.access.denial(request.connection, READ_TOPIC, name)) is not None:
+            rows.append(_row(name, ZERO_UUID, denial.code, denial.message))
+        elif (found := broker.view.topic_by_name(name)) is None:
+            rows.append(_row(name, ZERO_UUID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+        else:
+            names[found.topic_id.bytes] = name
+    if not names and {row["error_code"] for row in rows} == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
+        return {**error_fields(ErrorCode.NONE), "responses": rows}
+    lifecycle = broker.groups.share_lifecycle
+
+    async def delete() -> Body:
+        try:
+            outcomes = await lifecycle.delete_offsets(group_id, names)
+        except KafkaError as error:
+            return share_offsets_error(error.code, error.message)
+        errors: dict[bytes, ErrorCode] = {}
+        for (topic_id, _), code in outcomes.items():
+            errors[topic_id] = errors.get(topic_id) or code
+        for topic_id, name in names.items():
+            if topic_id in errors:
+                rows.append(_row(name, UUID(bytes=topic_id), errors[topic_id]))
+            else:
+                unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                rows.append(_row(name, ZERO_UUID, unknown, "There is no offset information to delete."))
+        return {**error_fields(ErrorCode.NONE), "responses": rows}
+
+    ticket = PendingGroupRequest(request, share_offsets_error)
+    lifecycle.submit(group_id, ticket, delete)
+    return ticket
+
+
+def _row(name: str, topic_id: UUID, code: ErrorCode, message: str = "") -> Row:
+    return {"topic_name": name, "topic_id": topic_id, **error_fields(code, message)}

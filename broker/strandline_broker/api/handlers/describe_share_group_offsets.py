@@ -1,0 +1,163 @@
+"""DescribeShareGroupOffsets (key 90), versions 0-1 (KIP-932).
+
+Differences from Kafka: if a partition's state cannot be read, its row has the error instead of only a start offset of -1.
+A row whose lag cannot be computed has the error and still has its start offset. The lag is never negative.
+
+Version notes: v1 lag (KIP-1226).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.groups import ZERO_UUID, Row, check_share_groups, error_fields
+from strandline_broker.api.handlers.list_offsets import latest_offset
+from strandline_broker.cluster.model import NO_LEADER
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_broker.machine import Body
+from strandline_broker.share.state import UNSET, SharePartitionKey
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
+
+MAX_PARTITIONS = 100_000
+"""Most partitions in one response."""
+_CALLS_PER_ROUND = 200
+_FIRST_VERSION_WITH_LAG = 1
+
+
+class _Lookup(NamedTuple):
+    """A share partition, and its row in the response."""
+
+    key: SharePartitionKey
+    topic: str
+    row: Row
+
+
+async def handle(broker: BrokerApi, request: Request) -> Body:
+    """Return the start offset and the lag of the requested partitions, or of all partitions of a group."""
+    groups: list[Row] = []
+    lookups: list[_Lookup] = []
+    room = MAX_PARTITIONS
+    for group in request.body.groups:
+        try:
+            check_share_groups(broker)
+            broker.access.check(request.connection, DESCRIBE_GROUP, group.group_id)
+            wanted = _wanted_partitions(broker, request, group)
+            room -= sum(map(len, wanted.values()))
+            if room < 0:
+                raise LimitReached(
+                    "answer_bytes",
+                    ErrorCode.POLICY_VIOLATION,
+                    f"The response would exceed {MAX_PARTITIONS} partitions; request fewer groups or topics at a time.",
+                )
+        except KafkaError as error:
+            groups.append(
+                {"group_id": group.group_id, "topics": [], **error_fields(error.code, error.message)}
+            )
+        else:
+            topics = [_topic(broker, request, group.group_id, *entry, lookups) for entry in wanted.items()]
+            groups.append({"group_id": group.group_id, "topics": topics, **error_fields(ErrorCode.NONE)})
+        await asyncio.sleep(0)
+    progress = await _read_state(broker, lookups)
+    if request.version >= _FIRST_VERSION_WITH_LAG:
+        ends = await _end_offsets(broker, {(lookup.topic, lookup.key.partition) for lookup, _ in progress})
+        for lookup, finished in progress:
+            error_code, end = ends[lookup.topic, lookup.key.partition]
+            lookup.row.update(error_fields(error_code), lag=UNSET if error_code else max(end - finished, 0))
+    return {"groups": groups}
+
+
+def _wanted_partitions(broker: BrokerApi, request: Request, group: Any) -> Mapping[str, Sequence[int]]:
+    """Return the requested partitions by topic name, or else all that the client may see. Raises KafkaError."""
+    wanted: dict[str, list[int]] = {}
+    if group.topics is not None:
+        for topic in group.topics:
+            wanted.setdefault(topic.topic_name, []).extend(topic.partitions)
+        return wanted
+    for name, _, index in broker.groups.shard(group.group_id).share_partitions_of(group.group_id):
+        wanted.setdefault(name, []).append(index)
+    may = broker.access.may
+    return {
+        name: indexes for name, indexes in wanted.items() if may(request.connection, DESCRIBE_TOPIC, name)
+    }
+
+
+def _topic(
+    broker: BrokerApi,
+    request: Request,
+    group_id: str,
+    name: str,
+    indexes: Sequence[int],
+    lookups: list[_Lookup],
+) -> Row:
+    """Return a topic's entry with rows that have no offsets yet, and add the existing partitions to `lookups`."""
+    denial = broker.access.denial(request.connection, DESCRIBE_TOPIC, name)
+    found = None if denial else broker.view.topic_by_name(name)
+    fields = error_fields(denial.code, denial.message) if denial else error_fields(ErrorCode.NONE)
+    rows = []
+    for index in dict.fromkeys(indexes):
+        rows.append(
+            {"partition_index": index, "start_offset": UNSET, "leader_epoch": 0, "lag": UNSET, **fields}
+        )
+        if found is not None and 0 <= index < found.partition_count:
+            lookups.append(_Lookup(SharePartitionKey(group_id, found.topic_id, index), name, rows[-1]))
+    return {
+        "topic_name": name,
+        "topic_id": ZERO_UUID if found is None else found.topic_id,
+        "partitions": rows,
+    }
+
+
+async def _read_state(broker: BrokerApi, lookups: Sequence[_Lookup]) -> list[tuple[_Lookup, int]]:
+    """Fill in the start offsets. Return the partitions that have one, each with its number of finished offsets."""
+    progress = []
+
+    async def read(lookup: _Lookup) -> ErrorCode:
+        try:
+            summary = await broker.share_state.summarize(lookup.key)
+        except KafkaError as error:
+            lookup.row.update(error_fields(error.code))
+            return error.code
+        if summary is not None and summary.start_offset != UNSET:
+            lookup.row.update(start_offset=summary.start_offset, leader_epoch=max(summary.leader_epoch, 0))
+            progress.append((lookup, summary.start_offset + max(summary.delivery_complete_count, 0)))
+        return ErrorCode.NONE
+
+    for start in range(0, len(lookups), _CALLS_PER_ROUND):
+        errors = await asyncio.gather(*map(read, lookups[start : start + _CALLS_PER_ROUND]))
+        if all(errors):
+            # Each further round would wait for the same unavailable coordinators.
+            for lookup in lookups[start + _CALLS_PER_ROUND :]:
+                lookup.row.update(error_fields(errors[0]))
+            break
+    return progress
+
+
+async def _end_offsets(
+    broker: BrokerApi, partitions: Collection[tuple[str, int]]
+) -> dict[tuple[str, int], tuple[ErrorCode, int]]:
+    """Return an error code and the high watermark of each partition."""
+    ends = dict.fromkeys(partitions, (ErrorCode.LEADER_NOT_AVAILABLE, UNSET))
+    by_leader: dict[int, dict[str, list[int]]] = {}
+    for name, index in sorted(partitions):
+        state = broker.view.partition(name, index)
+        if state is None or state.leader == NO_LEADER:
+            continue
+        if state.leader != broker.config.broker_id:
+            by_leader.setdefault(state.leader, {}).setdefault(name, []).append(index)
+            continue
+        try:
+            ends[name, index] = ErrorCode.NONE, latest_offset(broker.partition(name, index))
+        except KafkaError as error:
+            ends[name, index] = error.code, UNSET
+    for found in await asyncio.gather(
+        *(broker.groups.end_offsets.request(*item) for item in by_leader.items())
+    ):
+        ends |= found
+    return ends

@@ -1,0 +1,27 @@
+"""ShareGroupDescribe (key 77), version 1 (KIP-932).
+
+Differences from Kafka: the response may show a change that is not committed yet. As in Kafka, the client also needs
+Describe on every topic that is assigned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.group_descriptions import describe_groups
+from strandline_broker.api.groups import check_share_groups
+from strandline_broker.machine import Body
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.SHARE_GROUP_DESCRIBE
+
+
+def handle(broker: BrokerApi, request: Request) -> Body | Awaitable[Body]:
+    """Return the epochs, members and assignments of each distinct group."""
+
+    def look_up(group_id: str) -> Body:
+        check_share_groups(broker)
+        return broker.groups.shard(group_id).describe_share_group(group_id)
+
+    return describe_groups(broker, request, look_up)

@@ -1,0 +1,52 @@
+"""ShareGroupHeartbeat (key 76), version 1 (KIP-932).
+
+Differences from Kafka: the heartbeat interval is short while subscribed partitions are being initialized, so that the
+member receives them sooner. A known member may always rejoin with epoch 0. Partitions that are added to a topic start at
+their first record, whatever `share.auto.offset.reset` is. The assignor balances all topics that have the same subscribers
+together.
+"""
+
+from __future__ import annotations
+
+from strandline_broker.api.authorization import DESCRIBE_TOPIC, READ_GROUP
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.groups import PendingGroupRequest, check_share_groups
+from strandline_broker.errors import KafkaError
+from strandline_broker.group.requests import ShareHeartbeatRequest, consumer_heartbeat_error
+from strandline_broker.group.share.heartbeat import validate
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.SHARE_GROUP_HEARTBEAT
+
+
+def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
+    """Join, stay in or leave a share group, and respond with the member's epoch and assignment."""
+    body, connection = request.body, request.connection
+    names = body.subscribed_topic_names
+    heartbeat = ShareHeartbeatRequest(
+        group_id=body.group_id,
+        member_id=body.member_id,
+        member_epoch=body.member_epoch,
+        rack_id=body.rack_id,
+        topic_names=None if names is None else frozenset(names),
+        client_id=request.client_id or "",
+        client_host=f"/{connection.peer[0]}",
+    )
+    ticket = PendingGroupRequest(request, consumer_heartbeat_error)
+    try:
+        check_share_groups(broker)
+        broker.access.check(connection, READ_GROUP, heartbeat.group_id)
+        for name in names or ():
+            broker.access.check(connection, DESCRIBE_TOPIC, name)
+        validate(heartbeat)
+    except KafkaError as error:
+        ticket.respond(consumer_heartbeat_error(error.code, error.message))
+        return ticket
+    broker.groups.run(
+        heartbeat.group_id,
+        ticket,
+        lambda shard, now_ms: shard.share_heartbeat(ticket, heartbeat, now_ms),
+        lambda limits, shard: limits.reserve_share_member(shard, heartbeat),
+    )
+    broker.groups.share_lifecycle.resume(heartbeat.group_id)
+    return ticket

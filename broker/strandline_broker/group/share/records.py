@@ -1,0 +1,150 @@
+"""The records of a share group in `__consumer_offsets`, in Kafka's format.
+
+| key type | Kafka's name | key after the group id | value |
+|---|---|---|---|
+| 10 | ShareGroupMemberMetadata | member id | `Member` |
+| 11 | ShareGroupMetadata | | `GroupEpoch` |
+| 12 | ShareGroupTargetAssignmentMetadata | | assignment epoch |
+| 13 | ShareGroupTargetAssignmentMember | member id | `Assignment` |
+| 14 | ShareGroupCurrentMemberAssignment | member id | `Current` |
+| 15 | ShareGroupStatePartitionMetadata | | `StateTopics` |
+
+All values have version 0. Each topic in type 15 has `StateTopic.partition_count` in tag 10000, which Kafka ignores.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, NamedTuple, TypeAlias
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.group.modern import codec
+from strandline_broker.group.modern.assignors import Assignment
+from strandline_broker.group.modern.codec import NO_TAGS, Reader
+from strandline_broker.group.modern.group import GroupEpoch, Part
+from strandline_broker.group.modern.keys import KeyFormat
+from strandline_broker.wire import primitives as p
+
+KEYS = KeyFormat(
+    {
+        Part.MEMBER: 10,
+        Part.EPOCH: 11,
+        Part.TARGET_EPOCH: 12,
+        Part.TARGET: 13,
+        Part.CURRENT: 14,
+        Part.STATE_TOPICS: 15,
+    }
+)
+_PARTITION_COUNT_TAG = 10_000
+#: The only state of a member, because a member never has to revoke a partition.
+_STABLE = b"\x00"
+
+
+class Member(NamedTuple):
+    """A member's identity and subscription."""
+
+    rack_id: str | None = None
+    client_id: str = ""
+    client_host: str = ""
+    topic_names: frozenset[str] = frozenset()
+
+    @property
+    def instance_id(self) -> None:
+        """None, because share groups have no static members."""
+
+
+class Current(NamedTuple):
+    """A member's epoch and the partitions that it was told to consume."""
+
+    epoch: int = 0
+    previous_epoch: int = -1
+    assigned: Assignment = MappingProxyType({})
+
+
+class StateTopic(NamedTuple):
+    """A topic for which the group has share state.
+
+    `partition_count` is the topic's count when the group first used it, so any higher partition was added later. While the
+    state is being deleted, it is the number of partitions to delete.
+    """
+
+    name: str
+    partition_count: int
+    initializing: frozenset[int] = frozenset()
+    initialized: frozenset[int] = frozenset()
+    deleting: bool = False
+
+
+#: By topic id. A value is replaced and never modified.
+StateTopics: TypeAlias = Mapping[bytes, StateTopic]
+
+
+def encode_value(part: Part, value: Any) -> bytes:
+    """Encode a record value."""
+    if part is Part.EPOCH:
+        body = p.INT32.pack(value.epoch) + p.INT64.pack(value.metadata_hash)
+    elif part is Part.MEMBER:
+        texts = (value.rack_id, value.client_id, value.client_host)
+        body = b"".join(map(codec.string, texts)) + codec.strings(value.topic_names)
+    elif part is Part.TARGET_EPOCH:
+        body = p.INT32.pack(value)
+    elif part is Part.TARGET:
+        body = codec.assignment(value)
+    elif part is Part.CURRENT:
+        epochs = p.INT32.pack(value.epoch) + p.INT32.pack(value.previous_epoch)
+        body = epochs + _STABLE + codec.assignment(value.assigned)
+    else:
+        body = _encode_state_topics(value)
+    return codec.VERSION_0 + body + NO_TAGS
+
+
+def decode_value(part: Part, data: bytes) -> Any:
+    """Decode a record value. Raises ValueError."""
+    reader = Reader(data)
+    try:
+        if (version := reader.integer(2)) != 0:
+            raise DecodeError(f"share group record of unknown version {version} in the offsets topic")
+        if part is Part.EPOCH:
+            return GroupEpoch(reader.integer(4), reader.integer(8))
+        if part is Part.MEMBER:
+            return Member(reader.nullable_string(), reader.string(), reader.string(), reader.strings())
+        if part is Part.TARGET_EPOCH:
+            return reader.integer(4)
+        if part is Part.TARGET:
+            return reader.assignment()
+        if part is Part.CURRENT:
+            epoch, previous_epoch, _ = reader.integer(4), reader.integer(4), reader.integer(1)
+            return Current(epoch, previous_epoch, reader.assignment())
+        return _decode_state_topics(reader)
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed share group record in the offsets topic: {error}") from error
+
+
+def _encode_state_topics(topics: StateTopics) -> bytes:
+    initializing, initialized, deleting = [], [], []
+    for topic_id, topic in topics.items():
+        head = topic_id + codec.string(topic.name)
+        tag = codec.tag(_PARTITION_COUNT_TAG, p.INT32.pack(topic.partition_count))
+        if topic.initializing:
+            initializing.append(head + codec.int32s(sorted(topic.initializing)) + tag)
+        if topic.initialized:
+            initialized.append(head + codec.int32s(sorted(topic.initialized)) + tag)
+        if topic.deleting:
+            deleting.append(head + tag)
+    return b"".join(
+        codec.length(len(rows)) + b"".join(rows) for rows in (initializing, initialized, deleting)
+    )
+
+
+def _decode_state_topics(reader: Reader) -> StateTopics:
+    topics: dict[bytes, StateTopic] = {}
+    for field in ("initializing", "initialized", "deleting"):
+        for _ in range(reader.length()):
+            topic_id, name = reader.uuid(), reader.string()
+            partitions = frozenset(() if field == "deleting" else reader.int32s())
+            tag = reader.tag(_PARTITION_COUNT_TAG)
+            count = max(partitions, default=-1) + 1 if tag is None else tag.integer(4)
+            change: dict[str, Any] = {field: field == "deleting" or partitions}
+            topics[topic_id] = topics.get(topic_id, StateTopic(name, count))._replace(**change)
+    return topics
