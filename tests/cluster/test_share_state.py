@@ -49,6 +49,8 @@ def test_state_is_shared_by_all_brokers_and_survives_its_coordinator(tmp_path):
             assert three.brokers[0].view.topic_by_name(SHARE_GROUP_STATE) is None
             await asyncio.gather(*(first.initialize(key, 1, UNSET) for key in KEYS))
             assert {coordinator_of(three.brokers[0], key) for key in KEYS} == {0, 1, 2}
+            oversized = KEYS[0]._replace(group_id="é" * 20_000)
+            assert await code_of(first.read(oversized, 0)) is ErrorCode.INVALID_REQUEST
             states = await asyncio.gather(*(second.read(key, 4) for key in KEYS))
             updates = [s._replace(start_offset=10, record_epoch=3, batches=(ACKNOWLEDGED,)) for s in states]
             await asyncio.gather(*(second.write(key, 4, u) for key, u in zip(KEYS, updates, strict=True)))

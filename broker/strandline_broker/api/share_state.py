@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from strandline_broker.api.authorization import CLUSTER_ACTION
 from strandline_broker.api.topics import check_admin
 from strandline_broker.coordinator.share import ResultTicket
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import KafkaError
 from strandline_broker.net.connection import Pending
 from strandline_broker.share.coordinator import messages
 from strandline_broker.share.coordinator.operations import SUMMARIZE, Operation
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.apis import RequestHeader
-
-_MAX_GROUP_ID_BYTES = 0x7FFF
 
 
 class ShareStateHandler:
@@ -42,7 +40,6 @@ class ShareStateHandler:
             done = functools.partial(response.set_result, position)
             try:
                 if denial is None:
-                    _check_key(operation)
                     coordinator.submit(coordinator.partition_of(operation.key), operation, ResultTicket(done))
                 else:
                     done(denial)
@@ -61,12 +58,6 @@ class ShareStateHandler:
 
     def close(self) -> None:
         """See `dispatch.FrameHandler`. The coordinator fails the requests that wait."""
-
-
-def _check_key(operation: Operation) -> None:
-    group_id, topic_id, partition = operation.key
-    if not 0 < len(group_id.encode()) <= _MAX_GROUP_ID_BYTES or not topic_id.int or partition < 0:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "a group id, a topic id and a partition are required")
 
 
 class _Response(Pending):

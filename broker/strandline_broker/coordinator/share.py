@@ -22,7 +22,7 @@ from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.share_recovery import start_offsets
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.share.coordinator.operations import DELETE, Operation
+from strandline_broker.share.coordinator.operations import DELETE, Operation, check_key
 from strandline_broker.share.coordinator.shard import Call, Environment, ShareShard
 
 if TYPE_CHECKING:
@@ -119,8 +119,10 @@ class ShareCoordinator:
     def partition_of(self, key: SharePartitionKey) -> int:
         """Return the partition of `__share_group_state` that a key belongs to, as `GroupCoordinator.partition_of` does.
 
-        If the topic does not exist, this requests its creation and raises KafkaError(COORDINATOR_NOT_AVAILABLE).
+        If the topic does not exist, this requests its creation and raises KafkaError(COORDINATOR_NOT_AVAILABLE). An
+        invalid key raises INVALID_REQUEST.
         """
+        check_key(key)
         topic = self._view.topic_by_name(SHARE_GROUP_STATE)
         if topic is not None and topic.partition_count > self._partition_count:
             self._partition_count = topic.partition_count
@@ -172,8 +174,9 @@ class ShareCoordinator:
         self._runtime.expire()
         slots, environment = self._runtime.active_slots(), self._environment
         environment.used_bytes = sum(slot.machine.size_bytes for slot in slots)
-        if self._purge_failed or environment.purged_ids != self._view.purged_ids:
-            self._purge_failed, environment.purged_ids = False, self._view.purged_ids
+        former, environment.purged_ids = environment.purged_ids, self._view.purged_ids
+        if self._purge_failed or (former is not environment.purged_ids and former != environment.purged_ids):
+            self._purge_failed = False
             for slot in slots:
                 self._delete_purged(slot)
 

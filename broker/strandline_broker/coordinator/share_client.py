@@ -254,10 +254,6 @@ class _Link:
                     for call, result in zip(calls, results, strict=True):
                         self._settle(call, result)
                     calls.clear()
-        except Exception:
-            logger.exception("a share state request to broker %d failed", self._broker_id)
-            for call in calls:
-                self._settle(call, KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR))
         finally:
             self._senders.pop(task, None)
 
@@ -278,15 +274,18 @@ class _Link:
         return calls
 
     async def _exchange(self, operations: list[Operation]) -> list[messages.Result]:
-        api, request = operations[0].api, messages.encode_request(operations)
-        connection = None
+        api, connection = operations[0].api, None
         try:
+            request = messages.encode_request(operations)
             connection = self._idle.pop() if self._idle else await self._connect(self._broker_id)
             response = await connection.request(api, messages.VERSIONS[api], request)
             results = messages.decode_response(operations, response)
         except (PeerError, DecodeError) as error:
             self._close_idle()  # a broker that restarted has closed them all
             return [KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error))] * len(operations)
+        except Exception:
+            logger.exception("%s to broker %d failed", api.display_name, self._broker_id)
+            return [KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)] * len(operations)
         else:
             self._idle.append(connection)
             connection = None

@@ -19,7 +19,7 @@ from strandline_broker.share.coordinator.operations import (
     WRITE,
     Operation,
     Order,
-    combine,
+    merge,
 )
 from strandline_broker.share.coordinator.shard import Environment, ShareShard
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, StateBatch
@@ -72,7 +72,7 @@ def driver():
     return Driver()
 
 
-def test_combined_batches_agree_with_a_table_of_offsets():
+def test_merged_batches_agree_with_a_table_of_offsets():
     rng = random.Random(1)
     for _ in range(2_000):
         batches, table, start = [], {}, rng.randrange(8)
@@ -87,7 +87,8 @@ def test_combined_batches_agree_with_a_table_of_offsets():
                 expected[-1] = (expected[-1][0], offset, *value)
             elif any(value):
                 expected.append((offset, offset, *value))
-        assert list(combine(batches, start)) == expected, (batches, start)
+        half = len(batches) // 2
+        assert list(merge(merge((), batches[:half], 0), batches[half:], start)) == expected, (batches, start)
 
 
 def test_a_late_merge_undoes_nothing(driver):
@@ -107,11 +108,11 @@ def test_a_read_fences_earlier_leaders(driver):
 
 
 def test_a_replacement_moves_back_once_and_fences_what_came_before(driver):
-    merge = driver.update((30, 39, ACKNOWLEDGED, 1), start_offset=20, record_epoch=1)
-    driver.run(merge)
+    earlier = driver.update((30, 39, ACKNOWLEDGED, 1), start_offset=20, record_epoch=1)
+    driver.run(earlier)
     replacement = driver.update(start_offset=5, record_epoch=0, epoch=2, replace=True)
     assert driver.run(replacement).state[1:5] == (5, 0, 0, ())
-    assert driver.run(merge) is ErrorCode.FENCED_LEADER_EPOCH
+    assert driver.run(earlier) is ErrorCode.FENCED_LEADER_EPOCH
     driver.run(driver.update(start_offset=8, epoch=2))
     assert driver.run(replacement) is ErrorCode.FENCED_STATE_EPOCH
     assert driver.state.start_offset == 8

@@ -12,7 +12,9 @@ Source: Apache Kafka 4.2, `ShareCoordinatorShard`, `PersisterStateBatchCombiner`
 
 from __future__ import annotations
 
+import bisect
 import heapq
+import operator
 import random
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
@@ -39,6 +41,8 @@ MAX_BATCHES: Final = 30_000
 """State batches of one share partition. Its record must fit into a record batch."""
 _MAX_INT32: Final = (1 << 31) - 1
 _MAX_DELIVERY_COUNT: Final = (1 << 15) - 1
+_MAX_GROUP_ID_BYTES: Final = (1 << 15) - 1
+_FIRST_OFFSET, _LAST_OFFSET = operator.itemgetter(0), operator.itemgetter(1)
 _STORED_STATES: Final = frozenset(DeliveryState) - {DeliveryState.ACQUIRED}
 
 
@@ -103,6 +107,12 @@ def empty_state(state_epoch: int, start_offset: int, record_epoch: int, rng: ran
     return ShareState(state_epoch, start_offset, record_epoch, complete_count, (), rng.getrandbits(63))
 
 
+def check_key(key: SharePartitionKey) -> None:
+    """Raise KafkaError(INVALID_REQUEST) unless a record can have this key."""
+    if not 0 < len(key.group_id.encode()) <= _MAX_GROUP_ID_BYTES or not key.topic_id.int or key.partition < 0:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "the group id, the topic id or the partition is invalid")
+
+
 def initialize(stored: Stored | None, operation: Operation, rng: random.Random) -> Stored:
     """Return the state after an initialization. Raises KafkaError."""
     state_epoch, start_offset = operation.state.state_epoch, operation.state.start_offset
@@ -147,10 +157,10 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
     if not operation.replace:
         start_offset = max(old.start_offset, update.start_offset)
         latest = old if old.record_epoch > update.record_epoch else update
-        batches = combine((*old.batches, *update.batches), start_offset)
+        batches = merge(old.batches, update.batches, start_offset)
     elif leader_epoch > writer_epoch:
         start_offset, latest = update.start_offset, update
-        batches = combine(update.batches, start_offset)
+        batches = merge((), update.batches, start_offset)
     else:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "this leader epoch has already written the state")
     if len(batches) > MAX_BATCHES:
@@ -196,17 +206,31 @@ def _count_complete(batches: Sequence[StateBatch]) -> int:
     return min(sum([last - first + 1 for first, last, state, _ in batches if state]), _MAX_INT32)
 
 
-def combine(batches: Iterable[StateBatch], start_offset: int) -> tuple[StateBatch, ...]:
+def merge(
+    stored: Sequence[StateBatch], update: Sequence[StateBatch], start_offset: int
+) -> tuple[StateBatch, ...]:
     """Return the fewest sorted, disjoint batches that describe the offsets from `start_offset` on.
 
-    Where batches overlap, an offset gets the highest state and the highest delivery count. Unlike in Kafka, a higher
-    delivery count does not reopen a record that was acknowledged or archived.
+    `stored` is an earlier result. Where batches overlap, an offset gets the highest state and the highest delivery count.
+    Unlike in Kafka, a higher delivery count does not reopen a record that was acknowledged or archived.
     """
-    heap = sorted([batch for batch in batches if batch.last_offset >= start_offset])
+    merged = list(stored)
+    if update:
+        # Only the stored batches that overlap or adjoin the update can change.
+        low = bisect.bisect_left(merged, min(update).first_offset - 1, key=_LAST_OFFSET)
+        high = bisect.bisect_right(merged, max(map(_LAST_OFFSET, update)) + 1, key=_FIRST_OFFSET)
+        merged[low:high] = _combine([*merged[low:high], *update])
+    del merged[: bisect.bisect_left(merged, start_offset, key=_LAST_OFFSET)]
+    if merged and merged[0].first_offset < start_offset:
+        merged[0] = merged[0]._replace(first_offset=start_offset)
+    return tuple(merged)
+
+
+def _combine(batches: Iterable[StateBatch]) -> list[StateBatch]:
+    heap = sorted(batches)
     combined: list[StateBatch] = []
     while heap:
         first, last, state, count = heapq.heappop(heap)
-        first = max(first, start_offset)
         if not state and not count:
             continue  # the default of every offset
         if combined and combined[-1].last_offset >= first:
@@ -223,4 +247,4 @@ def combine(batches: Iterable[StateBatch], start_offset: int) -> tuple[StateBatc
         if combined and combined[-1][1:] == (first - 1, state, count):
             first = combined.pop().first_offset
         combined.append(StateBatch(first, last, state, count))
-    return tuple(combined)
+    return combined

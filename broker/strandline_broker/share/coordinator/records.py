@@ -8,6 +8,7 @@ Source: Apache Kafka 4.2, `ShareSnapshotKey.json`, `ShareSnapshotValue.json`.
 
 from __future__ import annotations
 
+import itertools
 import struct
 from collections.abc import Sequence
 from typing import Final
@@ -31,6 +32,8 @@ _EXTENSION = struct.Struct(">iqqiiqq")
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
 _EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG) + p.encode_uvarint(_EXTENSION.size)
 _STATES: Final = {int(state): state for state in DeliveryState}
+BARRIER: Final = (_SNAPSHOT + p.encode_string("") + _KEY_TAIL.pack(p.NO_UUID, 0), None)
+"""A record without any effect: the tombstone of an invalid key."""
 
 
 def encode_key(key: SharePartitionKey) -> bytes:
@@ -95,7 +98,7 @@ def decode_value(data: bytes) -> Stored:
 
 def encode_batches(batches: Sequence[StateBatch]) -> bytes:
     """Encode an array of state batches, as in records, requests and responses."""
-    return p.encode_uvarint(len(batches) + 1) + b"".join([_BATCH.pack(*batch) for batch in batches])
+    return p.encode_uvarint(len(batches) + 1) + b"".join(itertools.starmap(_BATCH.pack, batches))
 
 
 def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...], int]:

@@ -2,7 +2,7 @@
 
 The operations that arrive together become one record batch. **Every response waits for the commit of such a batch**, even
 that of a read or a rejection. A response therefore never reflects uncommitted state, and a deposed coordinator cannot send
-one. If the operations changed nothing, the batch repeats one current record.
+one. If the operations changed nothing, the batch has a record without any effect.
 
 Uncommitted changes are kept apart from the committed state, so a failed append is undone by dropping its changes.
 
@@ -91,9 +91,8 @@ class ShareShard:
     # -- requests ------------------------------------------------------------------------------------------------------
 
     def execute(self, calls: deque[Call], now_ms: int) -> Effects:
-        """Take as many calls from a non-empty queue as fit into one record batch, and execute them."""
+        """Take as many calls from the queue as fit into one record batch, and execute them."""
         append = _Append()
-        first_key = calls[0][0].key
         size = 0
         while calls and size < _APPEND_BYTES:
             operation, ticket = calls.popleft()
@@ -108,14 +107,12 @@ class ShareShard:
             if new is not old or key in self._pending:
                 append.changes[key], self._pending[key] = new, append
                 size += _size_of(key, new) or _PARTITION_BYTES + 4 * len(key.group_id)
-        if not append.changes:
-            append.changes[first_key], self._pending[first_key] = self._latest(first_key), append
         self._appends.append(append)
         encoded = [
             (records.encode_key(key), None if stored is None else records.encode_value(stored, now_ms))
             for key, stored in append.changes.items()
         ]
-        return Effects(records=encoded, committed=append.responses, token=append)
+        return Effects(records=encoded or [records.BARRIER], committed=append.responses, token=append)
 
     def _latest(self, key: SharePartitionKey) -> Stored | None:
         append = self._pending.get(key)
