@@ -295,6 +295,23 @@ def test_a_group_with_members_is_not_moved(shell: Shell) -> None:
     assert [(one["committed"], one["lag"]) for one in described["partitions"]] == [(1, 0)]
 
 
+def test_a_reset_creates_a_group_only_with_a_topic_and_says_so(shell: Shell) -> None:
+    shell.out("produce", "ahead", text=b"1\n2\n3\n")
+    assert "create it with --topic" in shell.error("groups", "reset", "auditors", "--to", "2")
+    reset = ("--topic", "ahead", "--to", "2")
+    assert "the reset creates it" in shell.run("groups", "reset", "auditors", *reset).stderr
+    typo = shell.run("groups", "reset", "auditros", *reset, "--dry-run")
+    assert 'there is no group auditros (did you mean "auditors"?)' in typo.stderr
+    assert "auditros" not in shell.out("groups")
+    assert "is a consumer group" in shell.error("groups", "reset", "auditors", *reset, "--type", "share")
+    assert shell.out("consume", "ahead", "--group", "auditors") == "3\n"
+    shell.out("produce", "aside", text=b"1\n")
+    assert "has no offsets in aside" in shell.error("groups", "delete", "auditors", "--topic", "aside")
+    shell.out("groups", "reset", "auditors", "--topic", "aside", "--to", "end")
+    shell.out("groups", "delete", "auditors", "--topic", "ahead")
+    assert json.loads(shell.out("groups", "list", "auditors", "-o", "json"))["topics"] == ["aside"]
+
+
 def test_a_login_comes_from_a_file_and_never_from_the_command_line(shell: Shell) -> None:
     shell.out("produce", "secured", text=b"in\n")
     file = shell.folder / "client.properties"

@@ -24,7 +24,7 @@ COMMANDS = {
     "produce": ("produce", "Write records to a topic."),
     "consume": ("consume", "Read records from a topic."),
     "topics": ("topics", "List, describe, create, change and delete topics."),
-    "groups": ("groups", "Show consumer groups and their lag, reset offsets, or delete groups."),
+    "groups": ("groups", "Show groups and their lag, reset offsets, or delete groups."),
     "acls": ("acls", "List, create and delete ACLs."),
     "quotas": ("quotas", "List, set and delete client quotas."),
     "transactions": ("transactions", "List, describe and abort transactions."),

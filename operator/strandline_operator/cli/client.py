@@ -570,9 +570,21 @@ def _fetch_names(target: Target, kind: str) -> list[str]:
             .list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S)
             .result(_COMPLETION_TIMEOUT_S)
         )
-        return [group.group_id for group in listed.valid]
+        # The second client is slower to give up, so it is used only if all brokers have responded.
+        return [group.group_id for group in listed.valid] + ([] if listed.errors else _share_group_names(target))
     found = target.metadata()
     return [str(name) for name in (found.brokers if kind == "brokers" else found.topics)]
+
+
+def _share_group_names(target: Target) -> list[str]:
+    from strandline_operator.cli.admin import groups, python_client
+
+    try:
+        with python_client.connect(target) as admin:
+            found, _ = groups.list_other_groups(admin)
+    except click.ClickException:
+        return []
+    return [name for name, listing in found.items() if listing.type == groups.SHARE]
 
 
 async def _stored_names(data_dir: Path, kind: str) -> list[str]:

@@ -1,19 +1,21 @@
-"""`strandline groups`: lists, describes and deletes consumer groups, and resets their offsets."""
+"""`strandline groups`: lists, describes and deletes consumer groups and share groups, and resets their offsets."""
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from strandline_operator.cli.admin import groups as queries
+from strandline_operator.cli.admin.all_groups import AllGroups
+from strandline_operator.cli.admin.groups import DEAD, SHARE, Group, GroupListing, Offsets, no_group
+from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import (
     Option,
     Target,
     cluster_options,
-    explain,
     find_topic,
     names_argument,
     names_of,
@@ -30,11 +32,7 @@ from strandline_operator.cli.output import (
     printable,
     warn,
 )
-from strandline_operator.cli.positions import (
-    Partition,
-    Position,
-    PositionType,
-)
+from strandline_operator.cli.positions import Position, PositionType
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
@@ -43,7 +41,7 @@ if TYPE_CHECKING:
 
 @click.group(cls=Commands, default="list")
 def groups() -> None:
-    """Show consumer groups and their lag, reset offsets, or delete groups.
+    """Show consumer groups and share groups with their lag, reset offsets, or delete groups.
 
     Without a subcommand this lists groups, with the options of `list`: strandline groups -o json.
     """
@@ -55,18 +53,18 @@ def groups() -> None:
 @cluster_options
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     """List all groups, or the named groups, with their lag."""
-    admin = target.admin()
-    known = _all_groups(admin)
+    _, cluster = _connect(target)
+    known = _listings(cluster)
     for name in names:
         if name not in known:
-            raise queries.no_group(name, known)
+            raise no_group(name, known)
     chosen = sorted(names or known)
-    described = queries.describe_groups(admin, chosen, skip_denied=not names)
+    described = cluster.describe([known[name] for name in chosen], skip_denied=not names)
     if denied := len(chosen) - len(described):
         warn(
             f"the lag of {plural(denied, 'group')} is omitted, because it needs the permission Describe on the group"
         )
-    lags = queries.topic_lags(target, admin, described)
+    lags = cluster.topic_lags(described)
     found: list[dict[str, Any]] = [
         {
             "group": name,
@@ -91,6 +89,9 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         for name, group in described.items():
             coordinator = "" if group.coordinator is None else str(group.coordinator)
             more[name] = str(len(group.members)), coordinator, group.type
+    elif any(row["type"] == SHARE for row in found):
+        columns.append("TYPE")
+        more = {name: (known[name].type,) for name in chosen}
     rows = [
         (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
         for row in found
@@ -103,55 +104,98 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 @output_option
 @cluster_options
 def describe(names: Sequence[str], output: str, target: Target) -> None:
-    """Show the committed offset, lag and consumer of each partition, for all groups or the named groups."""
-    admin = target.admin()
-    listed = names or sorted(_all_groups(admin))
-    found = [_described(target, admin, name) for name in listed]
+    """Show the offset, lag and consumers of each partition, for all groups or the named groups."""
+    _, cluster = _connect(target)
+    listed = names or sorted(_listings(cluster))
+    found = [_described(cluster, cluster.find(name)) for name in listed]
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
     for group in found:
-        click.echo(
-            f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}"
-        )
-        # Kafka reports a host in Java's notation, as in `/10.0.0.1`.
-        rows = [
-            {**part, "host": part["host"] and part["host"].removeprefix("/")}.values()
-            for part in group["partitions"]
-        ]
-        if rows:
-            print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+        (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
 
 
-def _all_groups(admin: AdminClient) -> dict[str, queries.GroupListing]:
+def _print_consumer_group(group: dict[str, Any]) -> None:
+    click.echo(f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
+    if rows := [{**part, "host": _host(part["host"])}.values() for part in group["partitions"]]:
+        print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+
+
+def _print_share_group(group: dict[str, Any]) -> None:
+    click.echo(f"share group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
+    rows = [
+        (*(part[key] for key in ("topic", "partition", "committed", "end", "lag")), len(part["memberIds"]))
+        for part in group["partitions"]
+    ]
+    if rows:
+        print_table(("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS"), rows)
+    if group["consumers"]:
+        click.echo()
+        members = [{**member, "host": _host(member["host"])}.values() for member in group["consumers"]]
+        print_table(("MEMBER", "CLIENT", "HOST", "PARTITIONS"), members)
+
+
+def _host(host: str | None) -> str | None:
+    """Kafka reports a host in Java's notation, as in `/10.0.0.1`."""
+    return host and host.removeprefix("/")
+
+
+def _connect(target: Target) -> tuple[AdminClient, AllGroups]:
+    admin = target.admin()
+    python = click.get_current_context().with_resource(contextlib.closing(LazyAdmin(target)))
+    return admin, AllGroups(target, admin, python)
+
+
+def _listings(cluster: AllGroups) -> dict[str, GroupListing]:
     """Return the listing of each group by name, and warn about brokers that did not list theirs."""
-    found, errors = queries.list_groups(admin)
+    found, errors = cluster.list_consuming()
     for error in errors:
         click.echo(f"some groups may be missing: {error}", err=True)
     return found
 
 
-def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
-    group = queries.find_group(admin, name)
-    partitions = [
+def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
+    is_share = group.type == SHARE
+    partitions = []
+    for progress in cluster.partition_lags(group):
+        owner = progress.members[0] if progress.members and not is_share else None
+        partitions.append(
+            {
+                "topic": progress.topic,
+                "partition": progress.partition,
+                "committed": progress.committed,
+                "end": progress.end,
+                "lag": progress.lag,
+                "client": owner.client_id if owner else None,
+                "host": owner.host if owner else None,
+                **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),
+            }
+        )
+    consumers = [
         {
-            "topic": progress.topic,
-            "partition": progress.partition,
-            "committed": progress.committed,
-            "end": progress.end,
-            "lag": progress.lag,
-            "client": progress.member.client_id if progress.member else None,
-            "host": progress.member.host if progress.member else None,
+            "memberId": member.member_id,
+            "client": member.client_id,
+            "host": member.host,
+            "partitions": len(member.partitions),
         }
-        for progress in queries.partition_lags(target, admin, group)
+        for member in sorted(group.members, key=lambda member: (member.client_id, member.member_id))
     ]
     return {
-        "group": name,
+        "group": group.name,
         "type": group.type,
         "state": group.state,
         "members": len(group.members),
         "partitions": partitions,
+        **({"consumers": consumers} if is_share else {}),
     }
+
+
+class _Reset(NamedTuple):
+    """A planned change of a group's offsets. A group that does not exist yet has the state DEAD."""
+
+    group: Group
+    before: Offsets
+    after: Offsets
 
 
 @groups.command()
@@ -173,6 +217,12 @@ def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
 )
 @click.option("--to-earliest", "position", flag_value="beginning", type=PositionType(), hidden=True)
 @click.option("--to-latest", "position", flag_value="end", type=PositionType(), hidden=True)
+@click.option(
+    "--type",
+    "group_type",
+    type=click.Choice(("consumer", SHARE), case_sensitive=False),
+    help="Type of a group that does not exist yet.  [default: consumer]",
+)
 @click.option("--dry-run", is_flag=True, help="Show what would change, and change nothing.")
 @click.option(
     "-y",
@@ -189,85 +239,115 @@ def reset(
     names: Sequence[str],
     topic: str | None,
     position: Position | None,
+    group_type: str | None,
     dry_run: bool,
     yes: bool,
     all_topics: bool,
     target: Target,
 ) -> None:
-    """Reset the committed offsets of groups. Their consumers must be stopped."""
+    """Reset the committed offsets of consumer groups, or the start offsets of share groups.
+
+    Their consumers must be stopped. With --topic, a group that does not exist is created, so that its first consumer starts
+    at this position.
+    """
     if position is None:
         raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
-    admin = target.admin()
+    admin, cluster = _connect(target)
     prompts = not (yes or dry_run) and sys.stdin.isatty()
     # Validate every group before changing any.
-    planned = [(group, *_plan(target, admin, group, topic, position, dry_run=dry_run)) for group in names]
-    for group, before, after in planned:
+    planned = []
+    for name in names:
+        group = _group_to_reset(cluster, name, group_type, may_create=topic is not None, dry_run=dry_run)
+        before = {} if group.state == DEAD else cluster.offsets(group)
+        partitions = [(topic, part.id) for part in find_topic(admin, topic).partitions] if topic else sorted(before)
+        after = locate(target, admin, partitions, position)
+        if not after:
+            raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
+        planned.append(_Reset(group, before, after))
+    for plan in planned:
+        _warn_about_reset(cluster, plan.group)
         if prompts:
-            _print_moves(before, after, "WOULD BE")
-            click.confirm(f"Move group {printable(group)}?", abort=True)
+            _print_moves(plan, "WOULD BE")
+            verb = "Create" if plan.group.state == DEAD else "Move"
+            click.confirm(f"{verb} group {printable(plan.group.name)}?", abort=True)
         if not dry_run:
-            _commit_offsets(admin, group, after)
+            cluster.set_offsets(plan.group, plan.after)
         if not prompts:
-            _print_moves(before, after, "WOULD BE" if dry_run else "NOW")
+            _print_moves(plan, "WOULD BE" if dry_run else "NOW")
 
 
-def _plan(
-    target: Target, admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
-) -> tuple[dict[Partition, int], dict[Partition, int]]:
-    """Return a group's current offsets and its offsets after the reset. Raises ClickException."""
-    description = queries.find_group(admin, group)
-    if description.members and not dry_run:
-        clients = ", ".join(sorted({printable(member.client_id) for member in description.members})[:5])
+def _group_to_reset(
+    cluster: AllGroups, name: str, group_type: str | None, *, may_create: bool, dry_run: bool
+) -> Group:
+    """Return the group, or a DEAD one of the type to create. Raises ClickException if it cannot be reset."""
+    group = cluster.get(name)
+    if group is None:
+        if not may_create:
+            raise click.ClickException(f"{no_group(name, _listings(cluster)).message}, or create it with --topic")
+        return Group(name, group_type or "consumer", DEAD, None, "", [])
+    actual_type = SHARE if group.type == SHARE else "consumer"
+    if group_type not in (None, actual_type):
+        raise click.ClickException(f"group {name} is a {actual_type} group; omit --type, or choose another name")
+    if group.members and not dry_run:
+        clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
         raise click.ClickException(
-            f"group {group} has {plural(len(description.members), 'member')} ({clients}); stop them first, "
+            f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
             "or preview with --dry-run"
         )
-    before = queries.committed_offsets(admin, [group])[group]
-    partitions = (
-        [(topic, partition.id) for partition in find_topic(admin, topic).partitions]
-        if topic
-        else sorted(before)
-    )
-    after = locate(target, admin, partitions, position)
-    if not after:
-        raise click.ClickException(f"group {group} has read no topic that exists; name one with --topic")
-    return before, after
+    return group
 
 
-def _commit_offsets(admin: AdminClient, group: str, after: dict[Partition, int]) -> None:
-    from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
+    from strandline_operator.validation.schema import did_you_mean
 
-    moved = [TopicPartition(*topic_partition, offset) for topic_partition, offset in after.items()]
-    futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(group, moved)])
-    for partition in result_of(futures[group]).topic_partitions:
-        if partition.error:
-            raise click.ClickException(f"{partition.topic}-{partition.partition}: {explain(partition.error)}")
+    if group.state == DEAD:
+        suggestion = did_you_mean(group.name, _listings(cluster))
+        warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")
+    elif group.type == SHARE:
+        warn(f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions")
 
 
-def _print_moves(before: dict[Partition, int], after: dict[Partition, int], column: str) -> None:
-    rows = [
-        (topic_partition[0], str(topic_partition[1]), str(before.get(topic_partition, "-")), str(offset))
-        for topic_partition, offset in sorted(after.items())
-    ]
+def _print_moves(plan: _Reset, column: str) -> None:
+    rows = [(*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())]
     print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
 
 
 @groups.command()
 @names_argument("group", required=True)
+@click.option(
+    "--topic", "-t", shell_complete=names_of("topics"), help="Keep the groups, and delete only their offsets in this topic."
+)
 @cluster_options
-@needs(group="Delete")
-def delete(names: Sequence[str], target: Target) -> None:
-    """Delete groups and their committed offsets. Their consumers must be stopped."""
-    admin = target.admin()
-    for name in names:
-        if queries.find_group(admin, name).members:
+@needs(group="Delete", topic="Read")
+def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
+    """Delete groups and their offsets. Their consumers must be stopped."""
+    admin, cluster = _connect(target)
+    found = [cluster.find(name) for name in names]
+    for group in found:
+        if group.members:
             raise click.ClickException(
-                f"group {name} is not empty; stop its consumers first. No group was deleted"
+                f"group {group.name} is not empty; stop its consumers first. No group was deleted"
             )
-    click.echo(
-        "warning: committed offsets are deleted permanently; consumers then start according to auto.offset.reset",
-        err=True,
-    )
+        if topic is not None and topic not in cluster.topic_lags({group.name: group}, [topic])[group.name]:
+            raise click.ClickException(
+                f"group {group.name} has no offsets in {topic}; see: strandline groups describe {group.name}"
+            )
+    if any(group.type != SHARE for group in found):
+        warn("committed offsets are deleted permanently; consumers then start according to auto.offset.reset")
+    if any(group.type == SHARE for group in found):
+        warn(
+            "start offsets and delivery counts are deleted permanently; share consumers then start according to the "
+            "group's share.auto.offset.reset"
+        )
+    if topic is None:
+        _delete_groups(admin, names)
+        return
+    for group in found:
+        cluster.delete_offsets(group, topic)
+        click.echo(f"offsets of group/{printable(group.name)} in {topic} deleted")
+
+
+def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:
     failures = []
     for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
         try:

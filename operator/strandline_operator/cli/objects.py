@@ -37,7 +37,7 @@ from strandline_operator.cli.words import Kinds
 
 _BUILT_IN = {
     "topics": "Topics.",
-    "groups": "Consumer groups.",
+    "groups": "Consumer groups and share groups.",
     "brokers": "Brokers.",
     "clusters": "The cluster.",
 }
@@ -250,6 +250,6 @@ def describe() -> None:
     """
 
 
-@click.group(cls=_AllKinds, table={"topics": "Topics.", "groups": "Consumer groups.", **_ACCESS})
+@click.group(cls=_AllKinds, table={"topics": "Topics.", "groups": _BUILT_IN["groups"], **_ACCESS})
 def delete() -> None:
     """Delete objects of a kind: `delete topic orders`, `delete group readers`, `delete rebalance demo-1`."""

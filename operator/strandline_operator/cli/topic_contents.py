@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_operator.cli.admin import groups, python_client, topics
+from strandline_operator.cli.admin import topics
+from strandline_operator.cli.admin.all_groups import AllGroups
+from strandline_operator.cli.admin.groups import SHARE
+from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import Target
 from strandline_operator.cli.output import plural, print_table, printable, warn
 from strandline_operator.cli.positions import list_offsets
@@ -42,6 +46,13 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
     if len(described) > MAX_TOPICS:
         warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
         return
+    with contextlib.closing(LazyAdmin(target)) as python:
+        _add_partitions(target, admin, python, described)
+        for name, consumers in _consumers(AllGroups(target, admin, python), list(described)).items():
+            described[name]["consumers"] = consumers
+
+
+def _add_partitions(target: Target, admin: AdminClient, python: LazyAdmin, described: Mapping[str, Json]) -> None:
     online = {
         name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, -1)]
         for name, topic in described.items()
@@ -56,7 +67,7 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
     }
     stable = list_offsets(admin, leaders, "latest", committed=True)
     try:
-        with python_client.connect(target) as python_admin:
+        with python.use() as python_admin:
             tiers = topics.tier_offsets(python_admin, leaders)
     except click.ClickException as error:
         warn(f"tiers are omitted: {error.message}")
@@ -80,19 +91,17 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
                 for setting in settings
                 if setting.name in _RETENTION_SETTINGS and setting.value is not None
             }
-    for name, consumers in _consumers(target, admin, list(described)).items():
-        described[name]["consumers"] = consumers
 
 
-def _consumers(target: Target, admin: AdminClient, names: Sequence[str]) -> dict[str, list[Json]]:
+def _consumers(groups: AllGroups, names: Sequence[str]) -> dict[str, list[Json]]:
     """Return the groups that have an offset or an assigned partition in each topic."""
-    listed, errors = groups.list_groups(admin)
+    listed, errors = groups.list_consuming()
     if len(listed) > _MAX_GROUPS:
         errors.append(f"only the first {_MAX_GROUPS} groups were searched")
     for error in errors:
         warn(f"some consumers may be missing: {error}")
-    known = groups.describe_groups(admin, sorted(listed)[:_MAX_GROUPS], skip_denied=True)
-    lags = groups.topic_lags(target, admin, known, names)
+    known = groups.describe([listed[name] for name in sorted(listed)[:_MAX_GROUPS]], skip_denied=True)
+    lags = groups.topic_lags(known, names)
     found: dict[str, list[Json]] = {name: [] for name in names}
     for group in sorted(known):
         for name in names:
@@ -106,6 +115,7 @@ def _consumers(target: Target, admin: AdminClient, names: Sequence[str]) -> dict
                         "state": known[group].state,
                         "members": members,
                         "lag": lags[group][name],
+                        "type": known[group].type,
                     }
                 )
     return found
@@ -163,8 +173,10 @@ def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequenc
         click.echo(f"retention: {describe_retention(topic['retention'])}")
     if topic.get("consumers"):
         click.echo()
+        has_share_group = any(consumer["type"] == SHARE for consumer in topic["consumers"])
+        keys = ("group", "state", "members", "lag", *(["type"] if has_share_group else []))
         print_table(
-            ("GROUP", "STATE", "MEMBERS", "LAG"), [consumer.values() for consumer in topic["consumers"]]
+            [key.upper() for key in keys], [[consumer[key] for key in keys] for consumer in topic["consumers"]]
         )
     elif "consumers" in topic:
         click.echo("\nno consumer groups")

@@ -1,4 +1,4 @@
-"""Queries consumer groups: their state, members, committed offsets and lag."""
+"""The types that describe groups, and the requests for consumer groups: state, members, committed offsets and lag."""
 
 from __future__ import annotations
 
@@ -9,13 +9,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_operator.cli.client import TIMEOUT_S, Target, explain, failed, is_error, result_of
+from strandline_operator.cli.admin.python_client import PythonAdmin, error_of
+from strandline_operator.cli.client import TIMEOUT_S, Target, explain, is_error, result_of
 from strandline_operator.cli.counting import lags
 from strandline_operator.cli.positions import Partition, list_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
+SHARE: Final = "share"
+DEAD: Final = "dead"
+"""The state of a group that does not exist."""
 _NO_OFFSET: Final = -1001
 _LIST_TIMEOUT_S: Final = 5.0
 Offsets = dict[Partition, int]
@@ -23,11 +27,19 @@ Offsets = dict[Partition, int]
 
 @dataclass(frozen=True, slots=True)
 class GroupListing:
-    """A group as ListGroups reports it. `type` is `classic`, `consumer` or `unknown`."""
+    """A group as ListGroups reports it.
+
+    `type` is `classic`, `consumer` or `unknown` for a consumer group, and otherwise the protocol, such as `share` or `connect`.
+    """
 
     name: str
     type: str
     state: str
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether this is a consumer group or a share group."""
+        return self.type in ("classic", "consumer", "unknown", SHARE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,21 +64,32 @@ class Group:
     assignor: str
     members: list[Member]
 
+    def members_by_partition(self) -> dict[Partition, list[Member]]:
+        """Return the members of each assigned partition. Only in a share group can a partition have several."""
+        found: dict[Partition, list[Member]] = {}
+        for member in self.members:
+            for partition in member.partitions:
+                found.setdefault(partition, []).append(member)
+        return found
+
 
 @dataclass(frozen=True, slots=True)
 class PartitionLag:
-    """A group's progress in a partition. `end` and `lag` are None if it is offline or hidden from the user."""
+    """A group's progress in a partition. `end` and `lag` are None if it is offline or hidden from the user.
+
+    For a share group, `committed` is the start offset.
+    """
 
     topic: str
     partition: int
     committed: int | None
     end: int | None
     lag: int | None
-    member: Member | None
+    members: list[Member]
 
 
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
-    """Return the groups by name, and the errors of brokers that did not list theirs."""
+    """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
     listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
     found = {
         listing.group_id: GroupListing(listing.group_id, _type(listing), _state(listing))
@@ -75,31 +98,30 @@ def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]
     return found, [explain(error) for error in listed.errors]
 
 
-def list_other_groups(admin: AdminClient, known: Collection[str]) -> list[GroupListing]:
-    """Return the groups that `list_groups` omits because they do not consume partitions, such as Kafka Connect's.
+def list_other_groups(admin: PythonAdmin) -> tuple[dict[str, GroupListing], list[str]]:
+    """Like `list_groups`, for the groups that librdkafka omits, such as share groups and Kafka Connect's."""
+    from kafka.protocol.admin import ListGroupsRequest
 
-    Only librdkafka's older call lists them. It uses DescribeGroups, which reports nothing about share and streams groups.
-    """
-    from confluent_kafka import KafkaError, KafkaException
-
-    try:
-        found: list[Any] = admin.list_groups(timeout=_LIST_TIMEOUT_S)
-    except KafkaException as error:
-        raise failed(explain(error.args[0]), error.args[0]) from None
-    return [
-        GroupListing(group.id, group.protocol_type, re.sub(r"\B([A-Z])", r" \1", group.state).lower())
-        if group.protocol_type
-        else GroupListing(group.id, "share or streams", "unknown")
-        for group in found
-        if group.id not in known
-        and (group.error is None or group.error.code() == KafkaError.GROUP_ID_NOT_FOUND)
-    ]
+    found, errors = {}, []
+    for broker_id in admin.broker_ids():
+        try:
+            response = admin.send(ListGroupsRequest(), broker_id, _LIST_TIMEOUT_S)
+            if response.error_code:
+                raise error_of(response.error_code, None)
+        except click.ClickException as error:
+            errors.append(f"broker {broker_id}: {error.message}")
+            continue
+        for group in response.groups:
+            if group.protocol_type not in ("", "consumer"):
+                state = re.sub(r"\B([A-Z])", r" \1", group.group_state or "unknown").lower()
+                found[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
+    return found, errors
 
 
 def describe_groups(
     admin: AdminClient, names: Collection[str], *, skip_denied: bool = False
 ) -> dict[str, Group]:
-    """Return groups by name. A group that does not exist has the state `dead`.
+    """Return groups by name. A group that does not exist has the state DEAD, and so has a share group.
 
     A user with Describe on the cluster can list groups without permission to describe them. `skip_denied` omits those.
     """
@@ -111,14 +133,6 @@ def describe_groups(
         for name, future in futures.items()
         if not (skip_denied and is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED))
     }
-
-
-def find_group(admin: AdminClient, name: str) -> Group:
-    """Return a group. Raises ClickException if it does not exist."""
-    group = describe_groups(admin, [name])[name]
-    if group.members or group.state != "dead":
-        return group
-    raise no_group(name, list_groups(admin)[0])
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
@@ -147,6 +161,27 @@ def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Off
     }
 
 
+def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
+    """Commit offsets for a group without members."""
+    from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+
+    moved = [TopicPartition(*partition, offset) for partition, offset in offsets.items()]
+    futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(name, moved)])
+    for result in result_of(futures[name]).topic_partitions:
+        if result.error:
+            raise click.ClickException(f"{result.topic}-{result.partition}: {explain(result.error)}")
+
+
+def delete_offsets(admin: PythonAdmin, name: str, partitions: Iterable[Partition]) -> None:
+    """Delete a group's committed offsets in these partitions."""
+    from kafka import TopicPartition
+
+    wanted = [TopicPartition(*partition) for partition in partitions]
+    for (topic, number), error in admin.call(lambda client: client.delete_group_offsets(name, wanted)).items():
+        if error.errno:
+            raise error_of(error.errno, None, f"{topic}-{number}")
+
+
 def topic_lags(
     target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
 ) -> dict[str, dict[str, int | None]]:
@@ -163,23 +198,31 @@ def topic_lags(
         for name, committed in committed_offsets(admin, groups).items()
     }
     positions = {position for offsets in by_group.values() for position in offsets.items()}
-    ends = _end_offsets(admin, {partition for partition, _ in positions})
+    ends = end_offsets(admin, {partition for partition, _ in positions})
     lag_by_position = lags(target, admin, positions, ends)
-    found: dict[str, dict[str, int | None]] = {name: {} for name in groups}
-    for name, offsets in by_group.items():
-        totals = found[name]
-        for (topic, number), offset in sorted(offsets.items()):
-            lag = lag_by_position.get(((topic, number), offset))
-            totals[topic] = totals.get(topic) if lag is None else (totals.get(topic) or 0) + lag
-    return found
+    return {
+        name: sum_by_topic(
+            (partition[0], lag_by_position.get((partition, offset)))
+            for partition, offset in sorted(offsets.items())
+        )
+        for name, offsets in by_group.items()
+    }
+
+
+def sum_by_topic(partition_lags: Iterable[tuple[str, int | None]]) -> dict[str, int | None]:
+    """Sum pairs of topic and lag. A sum is None if all its lags are None."""
+    totals: dict[str, int | None] = {}
+    for topic, lag in partition_lags:
+        totals[topic] = totals.get(topic) if lag is None else (totals.get(topic) or 0) + lag
+    return totals
 
 
 def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
     committed = committed_offsets(admin, [group.name])[group.name]
-    readers = {partition: member for member in group.members for partition in member.partitions}
+    readers = group.members_by_partition()
     positions = _read_positions(group, committed)
-    ends = _end_offsets(admin, positions)
+    ends = end_offsets(admin, positions)
     lag_by_position = lags(target, admin, positions.items(), ends)
     return [
         PartitionLag(
@@ -187,7 +230,7 @@ def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[Par
             committed.get(partition),
             ends.get(partition),
             lag_by_position.get((partition, positions[partition])),
-            readers.get(partition),
+            readers.get(partition, []),
         )
         for partition in sorted(positions)
     ]
@@ -202,7 +245,7 @@ def _read_positions(group: Group, committed: Offsets) -> Offsets:
     return {partition: 0 for member in group.members for partition in member.partitions} | committed
 
 
-def _end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
+def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
     """Return the end offsets of the partitions that have a leader and that the user may describe."""
     # A list of all topics omits hidden topics without a denial. ListOffsets would wait for a missing leader.
     topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}

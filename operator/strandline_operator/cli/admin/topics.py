@@ -131,7 +131,7 @@ def tier_offsets(
     """
     from kafka.protocol.consumer import ListOffsetsRequest
 
-    if admin.call(lambda client: client.api_versions())[ListOffsetsRequest.API_KEY][1] < _TIERED_VERSION:
+    if admin.max_version(ListOffsetsRequest.API_KEY) < _TIERED_VERSION:
         return {}
     local, tiered = (_special_offsets(admin, leaders, at) for at in (_EARLIEST_LOCAL, _LATEST_TIERED))
     return {

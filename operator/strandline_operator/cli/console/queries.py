@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_operator.cli.admin import acls, groups, topics
+from strandline_operator.cli.admin import acls, topics
+from strandline_operator.cli.admin.all_groups import AllGroups
+from strandline_operator.cli.admin.groups import SHARE
+from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import NoResponseError, Target, explain, failed
 from strandline_operator.cli.counting import lags
 from strandline_operator.cli.positions import Partition, list_offsets
@@ -39,6 +42,7 @@ class Queries:
     def __init__(self, target: Target) -> None:
         self._target = target
         self._admin: AdminClient | None = None
+        self._python: LazyAdmin | None = None
         self._lock = threading.Lock()
         self._counts: dict[tuple[Partition, range], int] = {}
         self._counts_expire_at = 0.0
@@ -56,12 +60,18 @@ class Queries:
                 attempt = self._copy_target()
                 self._admin = attempt.admin()
                 self._target = replace(attempt, server=attempt.addresses)
+                self._python = LazyAdmin(self._target)
             # Polling refreshes OAuth tokens and drains the queue of connection errors.
             self._admin.poll(0)
             return self._copy_target(), self._admin
 
     def _copy_target(self) -> Target:
         return replace(self._target, clients=[], failures=deque(maxlen=self._target.failures.maxlen))
+
+    def _groups(self) -> AllGroups:
+        target, admin = self.connect()
+        assert self._python is not None, "connected"
+        return AllGroups(target, admin, self._python)
 
     def _metadata(self) -> Any:
         from confluent_kafka import KafkaException
@@ -177,15 +187,12 @@ class Queries:
         }
 
     def groups(self) -> Json:
-        """Return the groups of every type. Consumer groups have their member count and their lag by topic."""
-        target, admin = self.connect()
-        listed, errors = groups.list_groups(admin)
-        described = groups.describe_groups(admin, sorted(listed)[:MAX_GROUPS], skip_denied=True)
-        by_topic = groups.topic_lags(target, admin, described)
-        try:
-            listed |= {listing.name: listing for listing in groups.list_other_groups(admin, listed)}
-        except click.ClickException as error:
-            errors.append(error.message)
+        """Return the groups of every type. Consumer and share groups have their member count and their lag by topic."""
+        groups = self._groups()
+        listed, errors = groups.list_all()
+        consuming = [listing for _, listing in sorted(listed.items()) if listing.is_consuming]
+        described = groups.describe(consuming[:MAX_GROUPS], skip_denied=True)
+        by_topic = groups.topic_lags(described)
         rows = []
         for name, listing in sorted(listed.items()):
             row: Json = {"name": name, "type": listing.type, "state": listing.state}
@@ -196,8 +203,8 @@ class Queries:
 
     def group(self, name: str) -> Json:
         """Return a group's members and its progress in each partition."""
-        target, admin = self.connect()
-        group = groups.find_group(admin, name)
+        groups = self._groups()
+        group = groups.find(name)
         return {
             "name": name,
             "type": group.type,
@@ -220,9 +227,10 @@ class Queries:
                     "committed": progress.committed,
                     "end": progress.end,
                     "lag": progress.lag,
-                    "member": progress.member and progress.member.member_id,
+                    "member": progress.members[0].member_id if progress.members and group.type != SHARE else None,
+                    "members": [member.member_id for member in progress.members],
                 }
-                for progress in groups.partition_lags(target, admin, group)
+                for progress in groups.partition_lags(group)
             ],
         }
 

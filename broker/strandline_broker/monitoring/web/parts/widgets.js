@@ -1,7 +1,7 @@
 // Small elements that the views share.
 
 import { h } from "../lib/dom.js";
-import { duration, number, sentence, visible } from "../lib/format.js";
+import { UNKNOWN, duration, number, sentence, visible } from "../lib/format.js";
 import { currentRoute, href, setParams } from "../lib/router.js";
 import { changePerSecond } from "../lib/trends.js";
 
@@ -82,6 +82,8 @@ export function lagTrend(samples) {
 export function groupState(state) {
   return badge(sentence(state), state === "stable" ? "good" : state.includes("ing") ? "warn" : undefined);
 }
+
+export const groupType = (type) => (type === "unknown" ? UNKNOWN : visible(type));
 
 export function consoleHint(what) {
   return empty(`${what} are not available on a broker's port`, "This port has no authentication. Run ", h("code", "strandline console"), " to see them with your own credentials.");

@@ -1,4 +1,5 @@
 // One group: its members and its lag per partition, with the members that have stopped committing.
+// The members of a share group share partitions, so a member has no lag of its own and is never marked as stalled.
 
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -7,10 +8,11 @@ import { watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, groupState, heading, lagTrend, loaded, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
 
 // Three times the default of auto.commit.interval.ms.
 const STALLED_AFTER_MS = 15_000;
+const SHARE_NOTE = "The group is done with all records before the start offset. The lag omits later records that are acknowledged or archived.";
 // When each lagging partition of the displayed group was first seen with its current member and committed offset.
 let progress = { group: null, since: new Map() };
 
@@ -39,19 +41,20 @@ const progressKey = (group, one) => JSON.stringify([group.name, one.topic, one.p
 function details(group) {
   const partitions = withStalls(group);
   const members = new Map(group.members.map((member) => [member.id, { ...member, partitions: [] }]));
-  for (const one of partitions) members.get(one.member)?.partitions.push(one);
+  for (const one of partitions) for (const id of one.members) members.get(id).partitions.push(one);
+  const isShare = group.type === "share";
   const lag = sum(partitions, (one) => one.lag);
   const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
   return [
     tiles(
       ["Lag", partitions.length ? compact(lag) : UNKNOWN, partitions.length > 0 && lagTrend(sample(`details ${group.name}`, group, lag))],
       ["Members", number(members.size), plural(partitions.length, "partition")],
-      ["Type", group.type === "unknown" ? UNKNOWN : group.type, group.assignor && `${visible(group.assignor)} assignor`],
+      ["Type", groupType(group.type), group.assignor && `${visible(group.assignor)} assignor`],
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
     ),
     stalled.length > 0 && stallNotice(stalled, members),
-    card("Members", memberTable([...members.values()])),
-    card("Partitions", partitionTable(partitions, members)),
+    card("Members", memberTable([...members.values()], isShare)),
+    card("Partitions", partitionTable(partitions, members, isShare), isShare && h("p.footnote", SHARE_NOTE)),
   ];
 }
 
@@ -70,40 +73,41 @@ function nextRecordLink({ topic, partition, committed }, text) {
   return h("a", { href: href(["topics", topic, "records"], { start: "offset", at: committed ?? 0, partition }) }, text);
 }
 
-function memberTable(members) {
+function memberTable(members, isShare) {
   const lagOf = (member) => sum(member.partitions, (one) => one.lag);
   const client = (member) => [visible(member.client), member.partitions.some((one) => one.stalledMs) && badge("stalled", "warn")];
   return table({
     label: "Members",
     prefix: "members-",
     rows: members,
-    order: "-Lag",
+    order: isShare ? "Client" : "-Lag",
     whenEmpty: empty("No members", "No consumer of this group is running."),
     columns: [
       { title: "Client", cell: client, sort: (member) => member.client },
       { title: "Host", cell: (member) => member.host.replace(/^\//, ""), sort: (member) => member.host },
       { title: "Member id", wide: true, cell: (member) => h("code.muted", visible(member.id), member.instance && ` (instance ${visible(member.instance)})`) },
       { title: "Partitions", numeric: true, wide: true, cell: (member) => number(member.partitions.length), sort: (member) => member.partitions.length },
-      { title: "Lag", numeric: true, cell: (member) => number(lagOf(member)), sort: lagOf },
+      !isShare && { title: "Lag", numeric: true, cell: (member) => number(lagOf(member)), sort: lagOf },
     ],
   });
 }
 
-function partitionTable(partitions, members) {
+function partitionTable(partitions, members, isShare) {
   const maxLag = partitions.reduce((max, one) => Math.max(max, one.lag ?? 0), 0);
   const clientOf = (one) => members.get(one.member)?.client ?? "";
   return table({
     label: "Partitions",
     rows: partitions,
     order: "-Lag",
-    whenEmpty: empty("No committed offsets"),
+    whenEmpty: empty(isShare ? "No start offsets" : "No committed offsets"),
     columns: [
       { title: "Partition", cell: (one) => [topicLink(one.topic), muted(` ${one.partition}`)], sort: (one) => `${one.topic} ${one.partition}` },
-      { title: "Client", cell: (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")], sort: clientOf },
-      { title: "Committed", numeric: true, wide: true, cell: (one) => number(one.committed) },
+      isShare && { title: "Members", numeric: true, cell: (one) => number(one.members.length), sort: (one) => one.members.length },
+      !isShare && { title: "Client", cell: (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")], sort: clientOf },
+      { title: isShare ? "Start offset" : "Committed", numeric: true, wide: true, cell: (one) => number(one.committed) },
       { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
       { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
-      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), nextRecordLink(one, "Next record")) },
+      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), nextRecordLink(one, isShare ? "Oldest record" : "Next record")) },
     ],
   });
 }

@@ -1,14 +1,14 @@
 // The list of groups, the largest lag first.
 
 import { h } from "../lib/dom.js";
-import { UNKNOWN, number, visible } from "../lib/format.js";
+import { number, visible } from "../lib/format.js";
 import { watchGroups } from "../lib/groups.js";
 import { table } from "../parts/table.js";
-import { card, empty, filterBox, filtered, groupLink, groupState, heading, lagTrend, loaded, muted, notice, sparkline, topicLink } from "../parts/widgets.js";
+import { card, empty, filterBox, filtered, groupLink, groupState, groupType, heading, lagTrend, loaded, muted, notice, sparkline, topicLink } from "../parts/widgets.js";
 
 const MAX_TOPIC_LINKS = 3;
 // Only these groups have partitions and offsets to show. A broker's overview has no types.
-const CONSUMER_TYPES = new Set(["classic", "consumer", "unknown", undefined]);
+const CONSUMER_TYPES = new Set(["classic", "consumer", "share", "unknown", undefined]);
 
 export function groupsView(app) {
   return [
@@ -37,7 +37,7 @@ function groupTable(groups, isConsole) {
     columns: [
       { title: "Group", cell: (group) => (CONSUMER_TYPES.has(group.type) ? groupLink(group.name) : visible(group.name)), sort: (group) => group.name },
       isConsole && { title: "State", cell: (group) => groupState(group.state), sort: (group) => group.state },
-      { title: "Type", wide: true, cell: (group) => (group.type === "unknown" ? UNKNOWN : visible(group.type)), sort: (group) => group.type },
+      { title: "Type", wide: true, cell: (group) => groupType(group.type), sort: (group) => group.type },
       { title: "Topics", wide: isConsole, cell: topicLinks },
       isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members), sort: (group) => group.members },
       { title: "Lag", numeric: true, cell: (group) => number(group.lag), sort: (group) => group.lag },

@@ -7,7 +7,7 @@ import { watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { aclTable, appliesTo } from "../parts/acl-table.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, filterBox, filtered, groupLink, groupState, heading, loaded, muted, tiles } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, filterBox, filtered, groupLink, groupState, groupType, heading, loaded, muted, tiles } from "../parts/widgets.js";
 import { recordsTab } from "./records.js";
 import { topicBadge } from "./topics.js";
 
@@ -103,6 +103,7 @@ function consumersTab(name, groups, isConsole) {
       columns: [
         { title: "Group", cell: (group) => groupLink(group.name), sort: (group) => group.name },
         isConsole && { title: "State", cell: (group) => groupState(group.state) },
+        { title: "Type", wide: true, cell: (group) => groupType(group.type) },
         isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members) },
         { title: "Lag", numeric: true, cell: (group) => number(group.lags[name]), sort: (group) => group.lags[name] },
       ],
