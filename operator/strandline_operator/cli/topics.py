@@ -467,6 +467,8 @@ def delete(names: Sequence[str], target: Target) -> None:
 
     A topic is hidden immediately, and its records are purged after its deletionGracePeriod (24h by default). Until then,
     `strandline topics undelete` brings it back.
+
+    In a data directory, the name of a Topic object that conflicts with an older one deletes only that object.
     """
     if target.server:
         admin = _admin_for_existing(target, names)

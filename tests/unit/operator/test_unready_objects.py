@@ -7,7 +7,7 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, new_object
 from strandline_operator.cli import stalled_topics
 
 
@@ -26,7 +26,19 @@ def test_a_topic_that_could_not_be_created_can_be_deleted(cluster):
 def test_topics_with_partitions_are_left_to_the_brokers(cluster):
     cluster.add_topic("orders", partitions=1, replicas=1)
     cluster.add_topic("second", topicName="orders", partitions=1, replicas=1)
-    assert asyncio.run(stalled_topics.find(cluster.path, ["orders", "second"])) == {}
+    assert asyncio.run(stalled_topics.find(cluster.path, ["orders"])) == {}
+
+
+@pytest.mark.parametrize(("first", "second"), [("orders", "second"), ("first", "orders")])
+def test_a_second_topic_object_for_one_name_is_deleted_without_the_records(cluster, first, second):
+    cluster.add_topic(first, topicName="orders", partitions=1, replicas=1)
+    cluster.add_topic(second, topicName="orders", partitions=1, replicas=1, deletionPolicy="Delete")
+    before = cluster.objects(PARTITION_SET)
+    result = invoke("delete", "topic", second, "--data-dir", cluster.path)
+    assert (result.stdout, "its records stay" in result.stderr) == (f"topic/{second} deleted\n", True)
+    cluster.settle()
+    assert [obj["metadata"]["name"] for obj in cluster.objects(TOPIC)] == [first]
+    assert cluster.objects(PARTITION_SET) == before
 
 
 def test_a_stalled_topic_that_has_changed_is_not_deleted(cluster):
