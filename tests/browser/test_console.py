@@ -162,7 +162,7 @@ def test_a_group_of_the_new_protocol_shows_its_type_and_members(console: Page, c
 
 def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
     visit(console, "topics/payments/settings")
-    expect(rows(console, "Settings").filter(has_text="remote.storage.enable")).to_contain_text("is uploaded")
+    expect(rows(console, "Settings").filter(has_text="remote.storage.enable")).to_contain_text("true")
     visit(console, "topics/orders/settings")
     expect(rows(console, "Settings").first).to_contain_text("retention.msnot default3 days")
     console.get_by_role("navigation", name="Parts of this topic").get_by_role("link", name="ACLs").click()

@@ -468,18 +468,21 @@ class ConfigEntry:
     synonyms: tuple[Synonym, ...]
 
 
-def topic_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> Iterable[ConfigEntry]:
+def topic_entries(configs: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool) -> Iterable[ConfigEntry]:
     """Return all settings of a topic. `configs` holds the topic's values, which may repeat the defaults."""
-    return (inherited_entries(defaults) | own_entries(configs, defaults)).values()
+    return (inherited_entries(defaults, tiering=tiering) | own_entries(configs, defaults)).values()
 
 
-def inherited_entries(defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
-    """Return the settings of a topic without overrides, by name."""
+def inherited_entries(defaults: ConfigDefaults, *, tiering: bool) -> dict[str, ConfigEntry]:
+    """Return the settings of a topic without overrides, by name. With `tiering`, such a topic is uploaded."""
+    # The source stays DEFAULT_CONFIG, so that MirrorMaker does not copy the value to a cluster without tiered storage.
+    built_in = {"remote.storage.enable": "true"} if tiering else {}
     entries = {}
     for definition in TOPIC_CONFIGS.values():
         if not definition.internal:
             synonyms = list(_topic_default_synonyms(definition, defaults))
-            fallback = Synonym(definition.name, definition.default, ConfigSource.DEFAULT_CONFIG)
+            default = built_in.get(definition.name, definition.default)
+            fallback = Synonym(definition.name, default, ConfigSource.DEFAULT_CONFIG)
             first = synonyms[0] if synonyms else fallback
             entries[definition.name] = _entry(definition, definition.name, first, synonyms, read_only=False)
     return entries

@@ -49,6 +49,23 @@ def by_name(result: Any) -> dict[str, Any]:
     return {config.name: config for config in result.configs}
 
 
+def test_a_topic_that_is_uploaded_by_default_reports_it_as_a_default() -> None:
+    async def main() -> None:
+        async with broker(cluster={"tiering": {"bucket": "b"}}) as fake:
+            await add_topic(fake, partition_set("t", [led(0)]))
+            await add_topic(fake, partition_set("off", [led(0)], config={"remote.storage.enable": "false"}))
+            await add_topic(fake, partition_set("__transaction_state", [led(0)]))
+            for name, expected in {
+                "t": ("true", DEFAULT),
+                "off": ("false", FROM_TOPIC),
+                "__transaction_state": ("false", DEFAULT),
+            }.items():
+                entry = by_name(await describe(fake, TOPIC, name))["remote.storage.enable"]
+                assert (entry.value, entry.config_source) == expected, name
+
+    run(main())
+
+
 @pytest.mark.parametrize("version", range(1, 5))
 def test_topic_configs_report_their_source(version: int) -> None:
     async def main() -> None:

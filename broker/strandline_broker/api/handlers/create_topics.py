@@ -28,7 +28,7 @@ from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import NewTopic, plan_topic, reserve_partitions
-from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
+from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
@@ -115,7 +115,7 @@ async def _create(
                 "config_source": entry.source,
                 "is_sensitive": False,
             }
-            for entry in topic_entries(plan.config, config_defaults(broker.view))
+            for entry in topic_entries(plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view))
         ],
     }
 

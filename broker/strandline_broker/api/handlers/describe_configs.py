@@ -28,7 +28,7 @@ from strandline_broker.api.configs import (
 )
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.metadata import is_enabled
-from strandline_broker.cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults
+from strandline_broker.cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
 from strandline_broker.cluster.model import ALL_BROKERS
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
@@ -84,7 +84,7 @@ class _Describer:
         self._synonyms: bool = body.include_synonyms
         self._documentation: bool = getattr(body, "include_documentation", False)
         self._defaults = config_defaults(broker.view)
-        self._inherited: dict[str, dict[str, Any]] | None = None
+        self._inherited: dict[bool, dict[str, dict[str, Any]]] = {}  # by whether the topic is uploaded by default
 
     def describe(self, resource: Any) -> dict[str, Any]:
         """Return the result for one resource."""
@@ -112,11 +112,12 @@ class _Describer:
         topic = self._broker.view.topic_by_name(name)
         if topic is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        if self._inherited is None:
-            entries = inherited_entries(self._defaults)
-            self._inherited = {key: self._row(entry) for key, entry in entries.items()}
+        tiering = has_tiering(self._broker.view) and not topics.is_internal(name)
+        if tiering not in self._inherited:
+            entries = inherited_entries(self._defaults, tiering=tiering)
+            self._inherited[tiering] = {key: self._row(entry) for key, entry in entries.items()}
         own = own_entries(topic.config, self._defaults)
-        return (self._inherited | {key: self._row(entry) for key, entry in own.items()}).values()
+        return (self._inherited[tiering] | {key: self._row(entry) for key, entry in own.items()}).values()
 
     def _entries(self, resource_type: int, name: str) -> Iterable[ConfigEntry]:
         state = self._broker.view.state

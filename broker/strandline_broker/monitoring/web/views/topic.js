@@ -25,7 +25,7 @@ export function topicView(app) {
     records: () => (app.isConsole ? recordsTab(summary, details.data, app.route.params) : card(null, consoleHint("Records"))),
     partitions: () => loaded(details, (topic) => partitionsTab(topic, app.isConsole)),
     consumers: () => loaded(watchGroups(app), ({ groups }) => consumersTab(name, groups, app.isConsole)),
-    settings: () => loaded(details, (topic) => settingsTab(topic, app.overview.tiered)),
+    settings: () => loaded(details, (topic) => settingsTab(topic)),
     acls: () => (app.isConsole ? loaded(watch("v1/acls", 10_000), (found) => aclsTab(name, found)) : card(null, consoleHint("ACLs"))),
   };
   const tabLink = ([id, title]) => h("a", { href: href(["topics", name, id]), "aria-current": id === tab && "page" }, title);
@@ -111,12 +111,10 @@ function consumersTab(name, groups, isConsole) {
   );
 }
 
-function settingsTab({ config, defaults }, isTiered) {
+function settingsTab({ config, defaults }) {
   if (!config) return card(null, empty("The settings are hidden", "Your user does not have the permission DescribeConfigs on this topic."));
   const rowsOf = (settings, isOwn) => Object.entries(settings ?? {}).sort().map(([name, value]) => ({ name, value, isOwn }));
-  // Brokers report Kafka's default, false, although they upload a topic that does not have this setting.
-  const isUploadedByDefault = (one) => isTiered && !one.isOwn && one.name === "remote.storage.enable";
-  const valueOf = (one) => (isUploadedByDefault(one) ? "not set, so the topic is uploaded" : (settingInUnits(one.name, one.value) ?? (one.value || muted("none"))));
+  const valueOf = (one) => settingInUnits(one.name, one.value) ?? (one.value || muted("none"));
   return card(
     null,
     h("div.toolbar", filterBox("Filter settings")),
