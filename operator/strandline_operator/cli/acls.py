@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import astuple, dataclass
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -15,7 +17,7 @@ from strandline_operator.cli.admin import python_client
 from strandline_operator.cli.admin.acls import Acl, create_acls, delete_acls, list_acls
 from strandline_operator.cli.client import Target, cluster_options, names_of
 from strandline_operator.cli.denials import needs
-from strandline_operator.cli.output import confirm, output_option, print_object, print_table, warn, yes_option
+from strandline_operator.cli.output import confirm, output_option, print_object, print_table, printable, warn, yes_option
 from strandline_operator.cli.words import Commands
 
 Command = Callable[..., Any]
@@ -173,11 +175,18 @@ def acls() -> None:
 @output_option
 @cluster_options
 def list_(selection: Selection, pattern: str, output: str, target: Target) -> None:
-    """List all ACLs, or those that affect the named principals, resources and operations."""
+    """List all ACLs, or those that affect the named principals, resources and operations.
+
+    For the cluster of a data directory, this also names the super users, which Kafka's protocol does not report.
+    """
     all_acls = list_acls(target.admin())
     found = [acl for acl in all_acls if selection.matches(acl, pattern)]
     items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in found]
-    if print_object(output, {"items": items}, (f"acl/{':'.join(astuple(acl))}" for acl in found)):
+    super_users = None if target.server else asyncio.run(_stored_super_users(target.existing_data_dir))
+    named = {name for _, name in selection.principals}
+    shown = sorted(user for user in super_users or () if not named or user in named)
+    listing = {"items": items} if super_users is None else {"items": items, "superUsers": shown}
+    if print_object(output, listing, (f"acl/{':'.join(astuple(acl))}" for acl in found)):
         return
     if found:
         _print(found)
@@ -192,8 +201,23 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
                 "without an ACL, only super users have access, unless allowEveryoneIfNoAclFound is set",
                 err=True,
             )
+    elif super_users is not None:
+        click.echo("no ACLs; only super users have access, unless allowEveryoneIfNoAclFound is set", err=True)
     else:
         click.echo("no ACLs; if authorization is off, every client may do everything", err=True)
+    if shown:
+        click.echo(f"super users, who may do everything regardless of ACLs: {printable(', '.join(shown))}", err=True)
+
+
+async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:
+    """Return the Cluster's super users, or None if it has no `spec.authorization`."""
+    from strandline_broker.cluster.model import CLUSTER, Cluster
+    from strandline_operator.cli.layout import open_store
+
+    async with open_store(data_dir) as store:
+        clusters, _ = await store.list(CLUSTER)
+    authorization = Cluster.from_object(clusters[0]).authorization if clusters else None
+    return None if authorization is None else authorization.super_users
 
 
 @acls.command()
