@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import Result
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
 from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
@@ -211,6 +211,19 @@ def test_lists_and_descriptions_take_the_formats_of_kubectl(shell: Shell) -> Non
     assert (len(found["partitions"]), found["config"]["retention.ms"]) == (3, "86400000")
     shell.out("topics", "alter", "formats", "--unset", "retention.ms")
     assert shell.out("delete", "topic/formats") == "topic/formats deleted\n"
+
+
+def test_a_list_of_topics_counts_records_without_transaction_markers(shell: Shell) -> None:
+    shell.out("create", "topic", "counted", "--partitions", "2")
+    producer = Producer({"bootstrap.servers": shell.server, "transactional.id": "counted"})
+    producer.init_transactions(DEADLINE_S)
+    producer.begin_transaction()
+    for partition in (0, 1, 1):
+        producer.produce("counted", b"record", partition=partition)
+    producer.commit_transaction(DEADLINE_S)
+    for place in ((), ("--data-dir", str(shell.folder / ".strandline"))):
+        header, row = shell.out("get", "topic", "counted", *place).splitlines()
+        assert row[header.index("RECORDS") :].split()[0] == "3"
 
 
 def test_invalid_input_is_reported_with_its_line(shell: Shell) -> None:

@@ -29,6 +29,7 @@ def server(tmp_path_factory):
 
 def test_topics_are_listed(server):
     assert strandline("topics", "-o", "name", "--server", server) == "topic/orders\n"
+    assert strandline("topics", "--server", server).splitlines()[1].startswith("orders ")
 
 
 @pytest.mark.parametrize("command", ["groups", "groups describe"])

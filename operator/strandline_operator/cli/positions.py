@@ -102,6 +102,7 @@ def list_offsets(
     at: Literal["earliest", "latest"] | int,
     *,
     committed: bool = False,
+    timeout_s: float = TIMEOUT_S,
 ) -> dict[Partition, int]:
     """Return each partition's earliest or latest offset, or its offset for a timestamp (-1 if all records are older).
 
@@ -116,7 +117,7 @@ def list_offsets(
     requests = {TopicPartition(topic, number): spec for topic, number in partitions}
     isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
     found = (
-        admin.list_offsets(requests, isolation_level=isolation, request_timeout=TIMEOUT_S) if requests else {}
+        admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s) if requests else {}
     )
     return {
         (partition.topic, partition.partition): result_of(future).offset

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from strandline_operator.cli import topic_contents
-from strandline_operator.cli.admin.topics import describe_partitions, describe_settings
+from strandline_operator.cli.admin.topics import count_topics, describe_partitions, describe_settings
 from strandline_operator.cli.client import (
     NoResponseError,
     Option,
@@ -26,6 +27,7 @@ from strandline_operator.cli.client import (
     result_of,
 )
 from strandline_operator.cli.denials import needs
+from strandline_operator.cli.layout import DataDir
 from strandline_operator.cli.output import (
     NAME,
     WIDE,
@@ -48,6 +50,9 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
 Command = Callable[..., Any]
+_MAX_COUNTED_PARTITIONS = 1_000
+_COUNT_TIMEOUT_S = 3.0
+"""A list must not wait long for a broker, because people use it to find out what is wrong."""
 _DELETION_ADVICE = (
     "; if a tenant declares the topic or spec.kafkaAdmin protects it, delete its Topic resource instead. Internal topics "
     "cannot be deleted"
@@ -75,7 +80,10 @@ def topics() -> None:
 @output_option
 @cluster_options
 def list_topics(names: Sequence[str], output: str, target: Target) -> None:
-    """List all topics, or the named topics."""
+    """List all topics, or the named topics.
+
+    RECORDS is counted as in `describe`, for a list of up to 1,000 partitions.
+    """
     if target.server:
         _list_remote(target, names, output)
         return
@@ -103,7 +111,8 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
                     "no topics until the restore from the bucket ends; see: strandline status", err=True
                 )
                 return
-            _print_table(columns, inspect.with_current_readiness(target.existing_data_dir, columns, rows))
+            rows = inspect.with_current_readiness(target.existing_data_dir, columns, rows)
+            _print_table(target, columns, rows)
 
     inspect.with_store(target.existing_data_dir, show)
 
@@ -136,10 +145,28 @@ def _unknown(name: str, known: set[str]) -> click.ClickException:
     )
 
 
-def _print_table(columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
+def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[str, int]:
+    """Return the topics' record counts, as far as the brokers report them."""
+    if not target.server and not DataDir(target.data_dir).in_use():
+        return {}
+    if sum(partition_counts.values()) > _MAX_COUNTED_PARTITIONS:
+        warn(f"records are counted for up to {_MAX_COUNTED_PARTITIONS:,} partitions; name the topics")
+        return {}
+    brief = replace(target, connect_timeout_s=_COUNT_TIMEOUT_S)
+    try:
+        return count_topics(brief, brief.admin(), partition_counts, _COUNT_TIMEOUT_S)
+    except click.ClickException as error:
+        warn(f"records are not counted: {error.message}")
+        return {}
 
+
+def _print_table(target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
+    """Print a table of topics, and add their record counts."""
     if rows:
-        click.echo(format_table(columns, rows))
+        counts = _record_counts(target, {row[0]: int(row[columns.index("PARTITIONS")] or 0) for row in rows})
+        at = columns.index("REASON") if "REASON" in columns else len(columns)
+        counted = [(*row[:at], str(counts.get(row[0], "-")), *row[at:]) for row in rows]
+        click.echo(format_table((*columns[:at], "RECORDS", *columns[at:]), counted))
     else:
         click.echo(
             "no topics; a client that writes to one creates it, or use a manifest: strandline apply -f topic.yaml",
@@ -172,7 +199,7 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
             (item["metadata"]["name"], str(not item["status"]["offline"]), *map(str, item["status"].values()))
             for item in items
         ]
-        _print_table(("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"), rows)
+        _print_table(target, ("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"), rows)
 
 
 @topics.command()

@@ -383,7 +383,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         code, out, _ = strandline("topics", "--data-dir", data)
         assert out.splitlines()[0].split() == [
             "NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE",
-            "SIZE", "REASON",
+            "SIZE", "RECORDS", "REASON",
         ]  # fmt: skip
         file.write_text(TOPIC % ("orders", 1))
         code, _, err = strandline("apply", "-f", str(file), "--data-dir", data)

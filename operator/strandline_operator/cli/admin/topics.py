@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -13,6 +14,8 @@ from strandline_operator.cli.client import (
     TIMEOUT_S,
     Target,
     UnknownTopicError,
+    explain,
+    failed,
     find_topic,
     permitted_topics,
     result_of,
@@ -105,21 +108,45 @@ def count_records(
     upper limit because it includes transaction markers and compacted records.
     """
     ranges = {
-        partition.partition: range(partition.start, partition.end)
+        (topic, partition.partition): range(partition.start, partition.end)
         for partition in partitions
         if partition.start is not None and partition.end is not None
     }
-    small = {number: offsets for number, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS}
-    counted = lags(
-        target,
-        admin,
-        [((topic, number), offsets.start) for number, offsets in small.items()],
-        {(topic, number): offsets.stop for number, offsets in small.items()},
-    )
-    return {
-        number: counted.get(((topic, number), offsets.start), len(offsets))
-        for number, offsets in ranges.items()
-    }
+    return {number: count for (_, number), count in count_ranges(target, admin, ranges).items()}
+
+
+def count_topics(target: Target, admin: AdminClient, names: Iterable[str], timeout_s: float) -> dict[str, int]:
+    """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has an offline partition.
+
+    Raises ClickException if a leader does not report its offsets within the timeout.
+    """
+    from confluent_kafka import KafkaException
+
+    try:
+        known = admin.list_topics(timeout=timeout_s).topics
+    except KafkaException as error:
+        raise failed(explain(error.args[0]), error.args[0]) from None
+    online = [
+        (name, number)
+        for name in names
+        if name in known and all(partition.leader >= 0 for partition in known[name].partitions.values())
+        for number in known[name].partitions
+    ]
+    starts = list_offsets(admin, online, "earliest", timeout_s=timeout_s)
+    ends = list_offsets(admin, starts, "latest", timeout_s=timeout_s)
+    totals: Counter[str] = Counter()
+    ranges = {partition: range(starts[partition], end) for partition, end in ends.items()}
+    for (name, _), count in count_ranges(target, admin, ranges).items():
+        totals[name] += count
+    return dict(totals)
+
+
+def count_ranges(target: Target, admin: AdminClient, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
+    """Count the records of small ranges by reading them. Other ranges count offsets."""
+    small = {partition: offsets for partition, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS}
+    starts = [(partition, offsets.start) for partition, offsets in small.items()]
+    counted = lags(target, admin, starts, {partition: offsets.stop for partition, offsets in small.items()})
+    return {partition: counted.get((partition, offsets.start), len(offsets)) for partition, offsets in ranges.items()}
 
 
 def tier_offsets(

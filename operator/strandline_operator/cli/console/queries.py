@@ -20,7 +20,6 @@ from strandline_operator.cli.admin.all_groups import AllGroups
 from strandline_operator.cli.admin.groups import SHARE
 from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import NoResponseError, Target, explain, failed
-from strandline_operator.cli.counting import lags
 from strandline_operator.cli.positions import Partition, list_offsets
 
 if TYPE_CHECKING:
@@ -177,11 +176,8 @@ class Queries:
             for partition, offsets in ranges.items()
             if 0 < len(offsets) <= topics.MAX_COUNTED_OFFSETS and (partition, offsets) not in cache
         }
-        starts = [(partition, offsets.start) for partition, offsets in missing.items()]
-        counted = lags(
-            *self.connect(), starts, {partition: offsets.stop for partition, offsets in missing.items()}
-        )
-        cache.update({(partition, missing[partition]): count for (partition, _), count in counted.items()})
+        counted = topics.count_ranges(*self.connect(), missing)
+        cache.update({(partition, missing[partition]): count for partition, count in counted.items()})
         return {
             partition: cache.get((partition, offsets), len(offsets)) for partition, offsets in ranges.items()
         }
