@@ -468,7 +468,9 @@ class ConfigEntry:
     synonyms: tuple[Synonym, ...]
 
 
-def topic_entries(configs: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool) -> Iterable[ConfigEntry]:
+def topic_entries(
+    configs: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool
+) -> Iterable[ConfigEntry]:
     """Return all settings of a topic. `configs` holds the topic's values, which may repeat the defaults."""
     return (inherited_entries(defaults, tiering=tiering) | own_entries(configs, defaults)).values()
 

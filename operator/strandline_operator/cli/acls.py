@@ -17,7 +17,15 @@ from strandline_operator.cli.admin import python_client
 from strandline_operator.cli.admin.acls import Acl, create_acls, delete_acls, list_acls
 from strandline_operator.cli.client import Target, cluster_options, names_of
 from strandline_operator.cli.denials import needs
-from strandline_operator.cli.output import confirm, output_option, print_object, print_table, printable, warn, yes_option
+from strandline_operator.cli.output import (
+    confirm,
+    output_option,
+    print_object,
+    print_table,
+    printable,
+    warn,
+    yes_option,
+)
 from strandline_operator.cli.words import Commands
 
 Command = Callable[..., Any]
@@ -206,7 +214,9 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
     else:
         click.echo("no ACLs; if authorization is off, every client may do everything", err=True)
     if shown:
-        click.echo(f"super users, who may do everything regardless of ACLs: {printable(', '.join(shown))}", err=True)
+        click.echo(
+            f"super users, who may do everything regardless of ACLs: {printable(', '.join(shown))}", err=True
+        )
 
 
 async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:

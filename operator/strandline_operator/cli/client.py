@@ -571,7 +571,9 @@ def _fetch_names(target: Target, kind: str) -> list[str]:
             .result(_COMPLETION_TIMEOUT_S)
         )
         # The second client is slower to give up, so it is used only if all brokers have responded.
-        return [group.group_id for group in listed.valid] + ([] if listed.errors else _share_group_names(target))
+        return [group.group_id for group in listed.valid] + (
+            [] if listed.errors else _share_group_names(target)
+        )
     found = target.metadata()
     return [str(name) for name in (found.brokers if kind == "brokers" else found.topics)]
 

@@ -122,7 +122,9 @@ def _print_consumer_group(group: dict[str, Any]) -> None:
 
 
 def _print_share_group(group: dict[str, Any]) -> None:
-    click.echo(f"share group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
+    click.echo(
+        f"share group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}"
+    )
     rows = [
         (*(part[key] for key in ("topic", "partition", "committed", "end", "lag")), len(part["memberIds"]))
         for part in group["partitions"]
@@ -259,7 +261,9 @@ def reset(
     for name in names:
         group = _group_to_reset(cluster, name, group_type, may_create=topic is not None, dry_run=dry_run)
         before = {} if group.state == DEAD else cluster.offsets(group)
-        partitions = [(topic, part.id) for part in find_topic(admin, topic).partitions] if topic else sorted(before)
+        partitions = (
+            [(topic, part.id) for part in find_topic(admin, topic).partitions] if topic else sorted(before)
+        )
         after = locate(target, admin, partitions, position)
         if not after:
             raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
@@ -283,11 +287,15 @@ def _group_to_reset(
     group = cluster.get(name)
     if group is None:
         if not may_create:
-            raise click.ClickException(f"{no_group(name, _listings(cluster)).message}, or create it with --topic")
+            raise click.ClickException(
+                f"{no_group(name, _listings(cluster)).message}, or create it with --topic"
+            )
         return Group(name, group_type or "consumer", DEAD, None, "", [])
     actual_type = SHARE if group.type == SHARE else "consumer"
     if group_type not in (None, actual_type):
-        raise click.ClickException(f"group {name} is a {actual_type} group; omit --type, or choose another name")
+        raise click.ClickException(
+            f"group {name} is a {actual_type} group; omit --type, or choose another name"
+        )
     if group.members and not dry_run:
         clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
         raise click.ClickException(
@@ -304,18 +312,25 @@ def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
         suggestion = did_you_mean(group.name, _listings(cluster))
         warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")
     elif group.type == SHARE:
-        warn(f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions")
+        warn(
+            f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions"
+        )
 
 
 def _print_moves(plan: _Reset, column: str) -> None:
-    rows = [(*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())]
+    rows = [
+        (*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())
+    ]
     print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
 
 
 @groups.command()
 @names_argument("group", required=True)
 @click.option(
-    "--topic", "-t", shell_complete=names_of("topics"), help="Keep the groups, and delete only their offsets in this topic."
+    "--topic",
+    "-t",
+    shell_complete=names_of("topics"),
+    help="Keep the groups, and delete only their offsets in this topic.",
 )
 @cluster_options
 @needs(group="Delete", topic="Read")

@@ -42,7 +42,9 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
 
 
 def _is_conflicting(obj: Object) -> bool:
-    return bool(summary.condition(obj.get("status") or {}, "Stalled").get("reason") == Reason.RESOURCE_CONFLICT)
+    return bool(
+        summary.condition(obj.get("status") or {}, "Stalled").get("reason") == Reason.RESOURCE_CONFLICT
+    )
 
 
 async def delete(data_dir: Path, obj: Object) -> None:

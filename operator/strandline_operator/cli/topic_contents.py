@@ -52,7 +52,9 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
             described[name]["consumers"] = consumers
 
 
-def _add_partitions(target: Target, admin: AdminClient, python: LazyAdmin, described: Mapping[str, Json]) -> None:
+def _add_partitions(
+    target: Target, admin: AdminClient, python: LazyAdmin, described: Mapping[str, Json]
+) -> None:
     online = {
         name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, -1)]
         for name, topic in described.items()
@@ -176,7 +178,8 @@ def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequenc
         has_share_group = any(consumer["type"] == SHARE for consumer in topic["consumers"])
         keys = ("group", "state", "members", "lag", *(["type"] if has_share_group else []))
         print_table(
-            [key.upper() for key in keys], [[consumer[key] for key in keys] for consumer in topic["consumers"]]
+            [key.upper() for key in keys],
+            [[consumer[key] for key in keys] for consumer in topic["consumers"]],
         )
     elif "consumers" in topic:
         click.echo("\nno consumer groups")

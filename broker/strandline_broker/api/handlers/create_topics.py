@@ -115,7 +115,9 @@ async def _create(
                 "config_source": entry.source,
                 "is_sensitive": False,
             }
-            for entry in topic_entries(plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view))
+            for entry in topic_entries(
+                plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view)
+            )
         ],
     }
 

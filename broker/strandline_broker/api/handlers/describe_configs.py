@@ -84,7 +84,9 @@ class _Describer:
         self._synonyms: bool = body.include_synonyms
         self._documentation: bool = getattr(body, "include_documentation", False)
         self._defaults = config_defaults(broker.view)
-        self._inherited: dict[bool, dict[str, dict[str, Any]]] = {}  # by whether the topic is uploaded by default
+        self._inherited: dict[
+            bool, dict[str, dict[str, Any]]
+        ] = {}  # by whether the topic is uploaded by default
 
     def describe(self, resource: Any) -> dict[str, Any]:
         """Return the result for one resource."""

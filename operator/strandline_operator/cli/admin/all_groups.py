@@ -11,7 +11,7 @@ from strandline_operator.cli.admin import groups, share_groups
 from strandline_operator.cli.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
 from strandline_operator.cli.admin.python_client import BrokerError, LazyAdmin, UnsupportedSettingError
 from strandline_operator.cli.client import Target
-from strandline_operator.cli.positions import list_offsets
+from strandline_operator.cli.counting import lags
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -63,7 +63,9 @@ class AllGroups:
             return group
         try:
             with self._python.use() as python:
-                return share_groups.describe_group(python, name) if share_groups.is_supported(python) else None
+                return (
+                    share_groups.describe_group(python, name) if share_groups.is_supported(python) else None
+                )
         except UnsupportedSettingError:
             # Commands for consumer groups must work with every setting of librdkafka. A listing reports the reason.
             return None
@@ -124,18 +126,28 @@ class AllGroups:
         for group in shared:
             with self._python.use() as python:
                 known = {} if group.state == groups.DEAD else share_groups.start_offsets(python, group.name)
-            offsets = dict.fromkeys(group.members_by_partition(), share_groups.ShareOffset(None, None)) | known
+            offsets = (
+                dict.fromkeys(group.members_by_partition(), share_groups.ShareOffset(None, None)) | known
+            )
             progress.append((group, {key: offsets[key] for key in offsets if not topics or key[0] in topics}))
-        ends = groups.end_offsets(self._admin, {partition for _, offsets in progress for partition in offsets})
-        firsts = list_offsets(self._admin, ends, "earliest")
+        ends = groups.end_offsets(
+            self._admin, {partition for _, offsets in progress for partition in offsets}
+        )
+        starts = {
+            (key, start)
+            for _, offsets in progress
+            for key, (start, _) in offsets.items()
+            if start is not None
+        }
+        records = lags(self._target, self._admin, starts, ends)
         found: dict[str, list[PartitionLag]] = {}
         for group, offsets in progress:
             members, rows = group.members_by_partition(), found.setdefault(group.name, [])
             for partition, (start, lag) in sorted(offsets.items()):
-                end = ends.get(partition)
-                if start is not None and end is not None:
-                    # Kafka's lag includes the records that retention has deleted since the group last ran.
-                    remaining = max(end - max(start, firsts.get(partition, 0)), 0)
-                    lag = remaining if lag is None else min(lag, remaining)
-                rows.append(PartitionLag(*partition, start, end, lag, members.get(partition, [])))
+                # The broker's lag includes transaction markers and deleted records, and the count includes acknowledged ones.
+                counted = None if start is None else records.get((partition, start))
+                smaller = min((limit for limit in (lag, counted) if limit is not None), default=None)
+                rows.append(
+                    PartitionLag(*partition, start, ends.get(partition), smaller, members.get(partition, []))
+                )
         return found

@@ -29,7 +29,7 @@ Offsets = dict[Partition, int]
 class GroupListing:
     """A group as ListGroups reports it.
 
-    `type` is `classic`, `consumer` or `unknown` for a consumer group, and otherwise the protocol, such as `share` or `connect`.
+    `type` is `classic`, `consumer` or `unknown` for a consumer group, or else the protocol: `share`, `connect`.
     """
 
     name: str
@@ -177,7 +177,9 @@ def delete_offsets(admin: PythonAdmin, name: str, partitions: Iterable[Partition
     from kafka import TopicPartition
 
     wanted = [TopicPartition(*partition) for partition in partitions]
-    for (topic, number), error in admin.call(lambda client: client.delete_group_offsets(name, wanted)).items():
+    for (topic, number), error in admin.call(
+        lambda client: client.delete_group_offsets(name, wanted)
+    ).items():
         if error.errno:
             raise error_of(error.errno, None, f"{topic}-{number}")
 

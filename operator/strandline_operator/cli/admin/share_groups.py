@@ -86,7 +86,9 @@ def alter_offsets(admin: PythonAdmin, name: str, offsets: Offsets) -> None:
     for result in response.responses:
         for row in result.partitions:
             if row.error_code:
-                raise error_of(row.error_code, row.error_message, f"{result.topic_name}-{row.partition_index}")
+                raise error_of(
+                    row.error_code, row.error_message, f"{result.topic_name}-{row.partition_index}"
+                )
 
 
 def delete_offsets(admin: PythonAdmin, name: str, topic: str) -> None:

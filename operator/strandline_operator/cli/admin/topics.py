@@ -115,7 +115,9 @@ def count_records(
     return {number: count for (_, number), count in count_ranges(target, admin, ranges).items()}
 
 
-def count_topics(target: Target, admin: AdminClient, names: Iterable[str], timeout_s: float) -> dict[str, int]:
+def count_topics(
+    target: Target, admin: AdminClient, names: Iterable[str], timeout_s: float
+) -> dict[str, int]:
     """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has an offline partition.
 
     Raises ClickException if a leader does not report its offsets within the timeout.
@@ -141,12 +143,19 @@ def count_topics(target: Target, admin: AdminClient, names: Iterable[str], timeo
     return dict(totals)
 
 
-def count_ranges(target: Target, admin: AdminClient, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
+def count_ranges(
+    target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
+) -> dict[Partition, int]:
     """Count the records of small ranges by reading them. Other ranges count offsets."""
-    small = {partition: offsets for partition, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS}
+    small = {
+        partition: offsets for partition, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS
+    }
     starts = [(partition, offsets.start) for partition, offsets in small.items()]
     counted = lags(target, admin, starts, {partition: offsets.stop for partition, offsets in small.items()})
-    return {partition: counted.get((partition, offsets.start), len(offsets)) for partition, offsets in ranges.items()}
+    return {
+        partition: counted.get((partition, offsets.start), len(offsets))
+        for partition, offsets in ranges.items()
+    }
 
 
 def tier_offsets(

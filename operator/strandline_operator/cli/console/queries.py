@@ -223,7 +223,9 @@ class Queries:
                     "committed": progress.committed,
                     "end": progress.end,
                     "lag": progress.lag,
-                    "member": progress.members[0].member_id if progress.members and group.type != SHARE else None,
+                    "member": progress.members[0].member_id
+                    if progress.members and group.type != SHARE
+                    else None,
                     "members": [member.member_id for member in progress.members],
                 }
                 for progress in groups.partition_lags(group)

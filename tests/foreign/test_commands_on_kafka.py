@@ -1,0 +1,159 @@
+"""The client commands and the console promise to work with any cluster, so they run against Apache Kafka here."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import urllib.request
+from urllib.parse import urlsplit
+
+import pytest
+from benchmarks.systems import Kafka
+from confluent_kafka import Producer
+from tests.harness.commands import PROGRAM, invoke
+from tests.harness.share_workers import holding_first_record
+from tests.harness.waiting import wait_for
+
+pytestmark = pytest.mark.foreign
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+    "group.initial.rebalance.delay.ms": "0",
+    "offsets.topic.num.partitions": "3",
+    "transaction.state.log.num.partitions": "3",
+    "share.coordinator.state.topic.num.partitions": "3",
+}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    kafka = Kafka(tmp_path_factory.mktemp("kafka"), config=SETTINGS)
+    try:
+        kafka.prepare()
+        kafka.start()
+        yield kafka.bootstrap
+    finally:
+        kafka.discard()
+
+
+@pytest.fixture
+def run(server):
+    def run(line, stdin="", status=0):
+        result = invoke(*line.split(), stdin=stdin, STRANDLINE_SERVER=server)
+        sys.stdout.write(f"$ strandline {line}\n{result.output}")
+        assert result.exit_code == status, result.output
+        return json.loads(result.stdout) if line.endswith("-o json") else result.output
+
+    return run
+
+
+def cells(text):
+    return [line.split() for line in text.splitlines()]
+
+
+def test_topics_are_created_described_changed_and_deleted(run):
+    run("topics create tide --partitions 2 --config retention.ms=1d")
+    run("produce tide --partition 0", "low\nhigh\n")
+    assert ["tide", "True", "2", "1", "0", "0", "2"] in cells(run("topics"))
+    described = run("describe tide")
+    assert described.startswith("topic tide: 2 partitions, 2 records\n")
+    assert "retention: 1 day" in described
+    run("topics alter tide --partitions 3 --config retention.ms=2d")
+    assert run("consume tide --from -1") == "high\n"
+    assert "1 broker" in run("status")
+    run("get brokers")
+    run("delete topic tide")
+
+
+def test_consumer_groups_are_created_described_reset_and_deleted(run):
+    run("produce orders", "1\n2\n3\n")
+    assert "the reset creates it" in run("groups reset billing --topic orders --to 1")
+    assert run("consume orders --group billing -n 1") == "2\n"
+    assert ["billing", "empty", "1", "orders"] in [row[:4] for row in cells(run("groups"))]
+    assert run("groups describe billing -o json")["partitions"][0]["committed"] == 2
+    assert ["billing", "empty", "0", "1"] in cells(run("describe orders"))
+    assert "there is no group biling" in run("groups describe biling", status=1)
+    run("groups delete billing --topic orders")
+    run("groups reset billing --topic orders --to end")
+    run("groups delete billing")
+
+
+def test_share_groups_are_created_described_reset_and_deleted(run, server):
+    run("produce jobs", "1\n2\n3\n4\n")
+    run("groups reset workers --type share --topic jobs --to 1")
+    with holding_first_record(server, "workers", "jobs", 3):
+        assert ["workers", "stable", "1", "jobs", "share"] in cells(run("groups"))
+        assert ["jobs", "0", "1", "4", "1", "1"] in cells(run("groups describe workers"))
+        assert ["workers", "stable", "1", "1", "share"] in cells(run("describe jobs"))
+        assert "has 1 member" in run("groups reset workers --to beginning", status=1)
+    assert ["jobs", "0", "1", "0"] in cells(run("groups reset workers --to beginning"))
+    assert run("groups list workers -o json")["lag"] == 4
+    run("groups delete workers --topic jobs")
+    assert run("groups describe workers -o json")["partitions"] == []
+    run("groups delete workers")
+    assert "there is no group workers" in run("groups describe workers", status=1)
+
+
+def test_acls_quotas_and_users_are_created_listed_and_deleted(run):
+    run("acls create --allow-principal alice --operation read --topic shop. --resource-pattern-type prefixed")
+    wait_for(lambda: "User:alice" in run("acls --topic shop.orders"))
+    run("acls delete --principal alice")
+    wait_for(lambda: not run("acls -o json")["items"])
+    run("quotas set --user alice producer_byte_rate=1MiB")
+    wait_for(lambda: "alice" in run("quotas"))
+    run("quotas delete --user alice")
+    wait_for(lambda: not run("quotas -o json")["items"])
+    run("users add alice --password-stdin", "a long password")
+    wait_for(lambda: "alice" in run("users list"))
+    run("users delete alice")
+
+
+def test_an_open_transaction_is_found_and_aborted(run, server):
+    assert run("transactions -o json")["items"] == []
+    run("topics create payments")
+    producer = Producer({"bootstrap.servers": server, "transactional.id": "pay"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("payments", b"open")
+    producer.flush(60)
+    assert "pay" in run("transactions")
+    assert "payments" in run("transactions describe pay")
+    assert "pay" in run("transactions --topic payments")
+    assert "pay" not in run("transactions --hanging")
+    assert "has an open transaction" in run("describe payments")
+    run("transactions abort pay")
+    wait_for(lambda: "1 partition, 0 records" in run("describe payments"))
+
+
+def test_the_console_shows_topics_records_groups_and_acls(run, server):
+    run("produce shown", "first\nsecond\n")
+    run("groups reset readers --topic shown --to 1")
+    run("groups reset queue --type share --topic shown --to 0")
+    command = [PROGRAM, "console", "--server", server, "--port", "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as console:
+        try:
+            url = urlsplit(next(line for line in console.stdout if line.startswith("http")).strip())
+
+            def get(path, body=None):
+                headers = {"Authorization": f"Bearer {url.fragment.removeprefix('token=')}"}
+                request = urllib.request.Request(f"http://{url.netloc}/v1/{path}", body, headers)
+                with urllib.request.urlopen(request, timeout=60) as response:
+                    return json.load(response)
+
+            assert "shown" in [topic["name"] for topic in get("overview")["topics"]]
+            assert get("counts?topic=shown") == {"shown": 2}
+            assert get("topics/shown")["partitions"][0]["records"] == 2
+            records = get("topics/shown/search", b'{"backward": true}')["records"]
+            assert [record["value"]["text"] for record in records] == ["second", "first"]
+            listed = get("groups")
+            groups = {group["name"]: (group["type"], group["lags"]) for group in listed["groups"]}
+            assert (groups["readers"], groups["queue"]) == (
+                ("classic", {"shown": 1}),
+                ("share", {"shown": 2}),
+            )
+            assert listed["errors"] == []
+            assert get("group?name=queue")["partitions"][0]["committed"] == 0
+            assert "problem" not in get("acls")
+        finally:
+            console.terminate()
