@@ -8,11 +8,15 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, new_object
+from strandline_broker.cluster.sqlite_store import Engine
 from strandline_operator.cli import stalled_topics
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path, monkeypatch):
+    # Creation times have a resolution of one second, and they decide which of two Topics is the older one.
+    times = (f"2026-01-01T00:{second // 60:02}:{second % 60:02}Z" for second in range(3600))
+    monkeypatch.setattr(Engine, "_timestamp", lambda _: next(times))
     return StoredCluster(tmp_path, brokers=1)
 
 

@@ -144,7 +144,7 @@ class AllGroups:
         for group, offsets in progress:
             members, rows = group.members_by_partition(), found.setdefault(group.name, [])
             for partition, (start, lag) in sorted(offsets.items()):
-                # The broker's lag includes transaction markers and deleted records, and the count includes acknowledged ones.
+                # The broker's lag includes markers and deleted records, and the count includes acknowledged ones.
                 counted = None if start is None else records.get((partition, start))
                 smaller = min((limit for limit in (lag, counted) if limit is not None), default=None)
                 rows.append(
