@@ -9,6 +9,7 @@ import pytest
 from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 
+from strandline_operator.cli import topics
 from strandline_operator.cli.admin import groups
 
 
@@ -27,9 +28,11 @@ def server(tmp_path_factory):
             os.kill(cluster.supervisor_pid, signal.SIGCONT)
 
 
-def test_topics_are_listed(server):
+def test_topics_are_listed(server, monkeypatch):
+    monkeypatch.setattr(topics, "_COUNT_TIMEOUT_S", 1.0)
     assert strandline("topics", "-o", "name", "--server", server) == "topic/orders\n"
-    assert strandline("topics", "--server", server).splitlines()[1].startswith("orders ")
+    result = invoke("topics", "--server", server)
+    assert (result.stdout.split()[-1], "records are not counted" in result.stderr) == ("-", True)
 
 
 @pytest.mark.parametrize("command", ["groups", "groups describe"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable
+from concurrent.futures import wait
 from dataclasses import dataclass
 from datetime import datetime, time
 from enum import Enum
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from strandline_operator.cli.client import TIMEOUT_S, is_error, result_of
+from strandline_operator.cli.client import TIMEOUT_S, NoResponseError, is_error, result_of
 from strandline_operator.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
@@ -119,6 +120,9 @@ def list_offsets(
     found = (
         admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s) if requests else {}
     )
+    # librdkafka may exceed its timeout while it waits for a leader.
+    if wait(found.values(), timeout_s + 1).not_done:
+        raise NoResponseError(f"no response within {timeout_s:.0f} s")
     return {
         (partition.topic, partition.partition): result_of(future).offset
         for partition, future in found.items()

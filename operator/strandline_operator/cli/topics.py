@@ -92,7 +92,9 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     from strandline_broker.cluster.model import TOPIC
     from strandline_operator.cli import inspect, summary
 
-    async def show(store: SqliteStore) -> None:
+    table: list[summary.Row] = []
+
+    async def read(store: SqliteStore) -> None:
         objects, _ = await store.list(TOPIC)
         slices = await inspect.read_slices(store)
         stand_ins = summary.retained_topics(slices, map(summary.topic_name, objects))
@@ -111,10 +113,11 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
                     "no topics until the restore from the bucket ends; see: strandline status", err=True
                 )
                 return
-            rows = inspect.with_current_readiness(target.existing_data_dir, columns, rows)
-            _print_table(target, columns, rows)
+            table.extend([columns, *inspect.with_current_readiness(target.existing_data_dir, columns, rows)])
 
-    inspect.with_store(target.existing_data_dir, show)
+    inspect.with_store(target.existing_data_dir, read)
+    if table:
+        _print_table(target, table[0], table[1:])
 
 
 async def _is_restoring(store: SqliteStore) -> bool:

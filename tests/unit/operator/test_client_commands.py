@@ -249,7 +249,7 @@ def test_retention_is_described(settings: dict[str, str], text: str) -> None:
 def test_the_lag_of_an_offline_topic_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     committed = {("offline", 0): 1, ("partly", 0): 1, ("partly", 1): 1}
     monkeypatch.setattr(groups, "committed_offsets", lambda *_: {"g": committed})
-    monkeypatch.setattr(groups, "_end_offsets", lambda *_: {("partly", 0): 5})
+    monkeypatch.setattr(groups, "end_offsets", lambda *_: {("partly", 0): 5})
     monkeypatch.setattr(groups, "lags", lambda *_: {(("partly", 0), 1): 4})
     group = groups.Group("g", "classic", "empty", 0, "", [])
     assert groups.topic_lags(None, None, {"g": group}) == {"g": {"offline": None, "partly": 4}}

@@ -105,7 +105,7 @@ def list_other_groups(admin: PythonAdmin) -> tuple[dict[str, GroupListing], list
     found, errors = {}, []
     for broker_id in admin.broker_ids():
         try:
-            response = admin.send(ListGroupsRequest(), broker_id, _LIST_TIMEOUT_S)
+            response = admin.send_once(ListGroupsRequest(), broker_id, _LIST_TIMEOUT_S)
             if response.error_code:
                 raise error_of(response.error_code, None)
         except click.ClickException as error:

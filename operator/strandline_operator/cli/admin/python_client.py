@@ -40,28 +40,37 @@ class PythonAdmin:
     def __init__(self, client: Any) -> None:
         self._client = client
 
-    def call(self, request: Callable[[Any], T], timeout_s: float = TIMEOUT_S) -> T:
+    def call(self, request: Callable[[Any], T], retry_s: float = TIMEOUT_S) -> T:
         """Call a function with the KafkaAdminClient, and retry it while the error is temporary."""
         from kafka import errors
 
-        deadline = time.monotonic() + timeout_s
+        deadline = time.monotonic() + retry_s
         while True:
             try:
                 return request(self._client)
             except errors.KafkaError as error:
-                if not error.retriable or time.monotonic() > deadline:
+                if not error.retriable or time.monotonic() >= deadline:
                     raise _mapped(error) from None
             # The client caches coordinators and never notices that one has moved.
             self._client._manager.cluster._coordinators.clear()
             time.sleep(_RETRY_S)
 
-    def send(self, request: object, broker_id: int | None = None, timeout_s: float = TIMEOUT_S) -> Any:
+    def send(self, request: object, broker_id: int | None = None) -> Any:
         """Send a request for which KafkaAdminClient has no method, or none that reports each error."""
 
         async def exchange() -> Any:
-            return await self._client._manager.send(request, broker_id, timeout_s * 1000)
+            return await self._client._manager.send(request, node_id=broker_id)
 
-        return self.call(lambda client: client._manager.run(exchange), timeout_s)
+        return self.call(lambda client: client._manager.run(exchange))
+
+    def send_once(self, request: object, broker_id: int, timeout_s: float) -> Any:
+        """Like `send`, without retries, for a result that is useful even if this broker is down."""
+
+        async def exchange() -> Any:
+            connection = self._client._manager.get_connection(broker_id, timeout_ms=timeout_s * 1000)
+            return await connection.send_request(request, request_timeout_ms=timeout_s * 1000)
+
+        return self.call(lambda client: client._manager.run(exchange), retry_s=0)
 
     def send_to_coordinator(
         self, group: str, build_request: Callable[[], object], select: Callable[[Any], T]
@@ -80,7 +89,8 @@ class PythonAdmin:
                 raise kind
             return coordinator, part
 
-        return self.call(lambda client: client._manager.run(exchange))
+        found: tuple[int, T] = self.call(lambda client: client._manager.run(exchange))
+        return found
 
     def max_version(self, api_key: int) -> int:
         """Return the highest version of an API that the brokers support, or -1."""

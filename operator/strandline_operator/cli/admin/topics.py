@@ -120,10 +120,12 @@ def count_topics(
 ) -> dict[str, int]:
     """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has an offline partition.
 
-    Raises ClickException if a leader does not report its offsets within the timeout.
+    Raises ClickException if a broker does not respond within the timeout.
     """
     from confluent_kafka import KafkaException
 
+    # Counting checks permissions at the controller, with a long timeout, so fail early if the controller is down.
+    result_of(admin.describe_cluster(request_timeout=timeout_s))
     try:
         known = admin.list_topics(timeout=timeout_s).topics
     except KafkaException as error:
