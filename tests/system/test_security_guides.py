@@ -186,7 +186,9 @@ def test_describe_starts_with_the_contents(reader: Reader) -> None:
     found = json.loads(reader.admin("describe levels -o json"))
     expected = {"first": 0, "end": 3, "records": 3, "volumeStart": 0, "bucketEnd": None}
     assert expected.items() <= found["partitions"][0].items()
-    assert found["consumers"] == [{"group": "watch", "state": "empty", "members": 0, "lag": 2}]
+    assert found["consumers"] == [
+        {"group": "watch", "state": "empty", "members": 0, "lag": 2, "type": "classic"}
+    ]
     assert reader.admin("describe levels").startswith("topic levels: 1 partition, 3 records\nPARTITION")
     assert reader.run("strandline tier flush").exit_code == 0
     assert reader.admin("describe levels").splitlines()[2].split()[-2:] == ["0-2", "0-2"]
