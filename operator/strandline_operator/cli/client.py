@@ -565,28 +565,21 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
 
 def _fetch_names(target: Target, kind: str) -> list[str]:
     if kind == "groups":
-        listed = (
-            target.admin()
-            .list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S)
-            .result(_COMPLETION_TIMEOUT_S)
-        )
-        # The second client is slower to give up, so it is used only if all brokers have responded.
-        return [group.group_id for group in listed.valid] + (
-            [] if listed.errors else _share_group_names(target)
-        )
+        return _group_names(target.admin())
     found = target.metadata()
     return [str(name) for name in (found.brokers if kind == "brokers" else found.topics)]
 
 
-def _share_group_names(target: Target) -> list[str]:
-    from strandline_operator.cli.admin import groups, python_client
+def _group_names(admin: AdminClient) -> list[str]:
+    from confluent_kafka import KafkaException
 
-    try:
-        with python_client.connect(target) as admin:
-            found, _ = groups.list_other_groups(admin)
-    except click.ClickException:
-        return []
-    return [name for name, listing in found.items() if listing.type == groups.SHARE]
+    listed = admin.list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S).result(_COMPLETION_TIMEOUT_S)
+    names = [group.group_id for group in listed.valid]
+    # Only librdkafka's older call lists share groups, without a protocol type. It fails if any broker is down.
+    with contextlib.suppress(KafkaException):
+        others: list[Any] = admin.list_groups(timeout=_COMPLETION_TIMEOUT_S)
+        names += [group.id for group in others if not group.protocol_type]
+    return names
 
 
 async def _stored_names(data_dir: Path, kind: str) -> list[str]:
