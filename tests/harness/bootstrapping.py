@@ -88,7 +88,11 @@ async def site(directory, bucket, *, source=None, **spec):
         "replicas": 1,
         "tiering": {"bucket": "events"},
         "bootstrap": {"fromBucket": "IfPresent"},
-        "config": {"offsets.topic.num.partitions": "3", "transaction.state.log.num.partitions": "3"},
+        "config": {
+            "offsets.topic.num.partitions": "3",
+            "transaction.state.log.num.partitions": "3",
+            "share.coordinator.state.topic.num.partitions": "3",
+        },
     }
     await new.store.create(CLUSTER, new_object(CLUSTER, "test", defaults | spec))
     await new.made.start_controller()

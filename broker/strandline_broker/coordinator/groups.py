@@ -8,13 +8,14 @@ Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 from __future__ import annotations
 
 import importlib
+import itertools
 import logging
 from collections import deque
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
 from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
 from strandline_broker.coordinator.end_offsets import EndOffsets
 from strandline_broker.coordinator.loading import Recoveries
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.coordinator.share_lifecycle import ShareLifecycle
+    from strandline_broker.coordinator.share_recovery import RestoredShareGroups
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.config import GroupConfig
     from strandline_broker.group.offsets import DeletedTopics
@@ -89,6 +91,7 @@ class GroupCoordinator:
         self._loop = loop
         self._view = view
         self._partition_count = 0
+        self._restored_share_groups: RestoredShareGroups | None = None
         self._limits = GroupMemoryLimits()
         self._deleted: DeletedTopics | None = None
         self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
@@ -105,7 +108,7 @@ class GroupCoordinator:
             recoveries=None
             if snapshots is None
             else Recoveries(
-                lambda slot: _missing_records(slot, snapshots),
+                lambda slot: self._missing_records(slot, snapshots),
                 clock=clock,
                 loop=loop,
                 rng=rng,
@@ -231,6 +234,30 @@ class GroupCoordinator:
         for group_id in slot.machine.share_group_ids():
             self.share_lifecycle.resume(group_id)
 
+    async def _missing_records(
+        self, slot: Slot[GroupShard], snapshots: SnapshotSource
+    ) -> Iterable[tuple[bytes, bytes]]:
+        """Return the records for the offsets and share groups in the bucket that a shard lacks. Raises RemoteError."""
+        partition = slot.partition
+        snapshot = await snapshots.newest_offsets(
+            partition.topic, UUID(bytes=partition.topic_id), partition.index
+        )
+        offsets = {} if snapshot is None else snapshot.groups
+        records = slot.machine.missing_offset_records(offsets)
+        if self._view.topic_by_name(SHARE_GROUP_STATE) is None:
+            return records
+        if self._restored_share_groups is None:
+            from strandline_broker.coordinator.share_recovery import RestoredShareGroups
+
+            self._restored_share_groups = RestoredShareGroups(self._view, snapshots)
+        # The snapshots are from different moments, so both may have an id that was reused for another type of group.
+        share_groups = {
+            group_id: partitions
+            for group_id, partitions in (await self._restored_share_groups.read()).items()
+            if group_id not in offsets and self.partition_of(group_id) == partition.index
+        }
+        return itertools.chain(records, slot.machine.missing_share_records(share_groups))
+
     def _on_change(self, change: Change) -> None:
         if not change.substantial:
             return
@@ -288,16 +315,6 @@ class GroupCoordinator:
                 ),
             )
         return self._deleted
-
-
-async def _missing_records(
-    slot: Slot[GroupShard], snapshots: SnapshotSource
-) -> Iterable[tuple[bytes, bytes]]:
-    partition = slot.partition
-    snapshot = await snapshots.newest_offsets(
-        partition.topic, UUID(bytes=partition.topic_id), partition.index
-    )
-    return () if snapshot is None else slot.machine.missing_offset_records(snapshot.groups)
 
 
 def warm_up() -> None:

@@ -1,0 +1,120 @@
+"""Share groups resume at their start offsets after a restore from the bucket."""
+
+import asyncio
+
+from tests.harness.bootstrapping import site
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import coordinates
+from tests.harness.in_process import eventually, leads, run, until
+from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.share_client import (
+    Ack,
+    ShareMember,
+    ack_errors,
+    alter_offsets,
+    configure_group,
+    delivered,
+    describe_group,
+    start_offsets,
+)
+
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_operator.controller.flush import request_flush
+
+
+async def started(place, phase):
+    """Start a site's broker after its restore, and return the restore's status, the broker and a connection."""
+    await place.made.create_topic("t")
+    status = await place.reaches(phase)
+    broker = await place.start_broker(tiering_offsets_snapshot_interval_ms="5000")
+    await leads(broker, "t")
+    await coordinates(broker, 3)
+    return status, broker, await place.made.connect(broker)
+
+
+async def write(client, *texts):
+    for text in texts:
+        request = produce("t", {0: batch(text)})
+        await eventually(
+            lambda body=request: client.ask(ApiKey.PRODUCE, PRODUCE_V, body),
+            lambda response: not row(response).error_code,
+        )
+
+
+async def receive(client, group="g", accept=None):
+    """Join, return the values of the first records, accept a range of offsets, and leave."""
+    member = ShareMember("m", group=group)
+    await member.join(client)
+    records = delivered(await eventually(lambda: member.fetch(client, max_wait=500), delivered))
+    if accept is not None:
+        response = await member.acknowledge(client, {member.partitions[0]: [Ack(*accept)]})
+        assert ack_errors(response) == [ErrorCode.NONE]
+    await member.close_session(client)
+    await member.leave(client)
+    return [record.value for record in records]
+
+
+async def flush(place, broker):
+    await request_flush(place.store, "test", "before the disaster")
+    await until(lambda: (record := broker.keeper.record.stored) is not None and record.flush is not None)
+
+
+def test_flushed_groups_are_listed_and_can_be_resumed_reset_and_deleted(tmp_path):
+    async def scenario():
+        bucket, groups = MemoryStore(), ("g", "reset", "deleted")
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Skipped")
+            await write(client, b"a", b"b", b"c")
+            await configure_group(client, {"share.isolation.level": "read_committed"})
+            for group in groups:
+                await alter_offsets(client, {("t", 0): 0}, group)
+                await receive(client, group, accept=(0, 0))
+            await flush(place, broker)
+
+        async with site(tmp_path, bucket) as place:
+            status, broker, client = await started(place, "Completed")
+            assert (status["groups"], status["exactlyOnce"]) == (3, True)
+            assert broker.view.state.group_configs == {"g": {"share.isolation.level": "read_committed"}}
+            listed = await client.ask(ApiKey.LIST_GROUPS, 5, {"types_filter": ["share"]})
+            assert {group.group_id for group in listed.groups} == set(groups)
+            assert (await describe_group(client)).group_state == "Empty"
+            assert await start_offsets(client) == {("t", 0): 1}
+            assert await receive(client, accept=(1, 1)) == [b"b", b"c"]
+            await alter_offsets(client, {("t", 0): 0}, "reset")
+            assert await receive(client, "reset") == [b"a", b"b", b"c"]
+            deletion = await client.ask(ApiKey.DELETE_GROUPS, 2, {"groups_names": ["deleted"]})
+            assert deletion.results[0].error_code is ErrorCode.NONE
+            assert place.view.cluster.status["internalTopics"][SHARE_GROUP_STATE] == 3
+            await flush(place, broker)
+
+        async with site(tmp_path, bucket) as place:
+            status, broker, client = await started(place, "Completed")
+            assert status["groups"] == 2
+            assert await receive(client) == [b"c"]
+
+    run(scenario())
+
+
+def test_a_start_offset_beyond_the_restored_log_does_not_skip_new_records(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Skipped")
+            await write(client, b"uploaded")
+            await flush(place, broker)
+            await write(client, b"lost", b"lost")
+            await alter_offsets(client, {("t", 0): 1})
+            await receive(client, accept=(1, 2))
+            await asyncio.sleep(1.5)
+            assert broker.keeper.snapshots.stale_s > 0
+            await until(lambda: not broker.keeper.snapshots.stale_s)
+
+        async with site(tmp_path, bucket) as place:
+            status, broker, client = await started(place, "Completed")
+            assert (status["offsetsMovedBack"], status["exactlyOnce"]) == (1, False)
+            await write(client, b"x", b"y", b"z")
+            assert await receive(client) == [b"x", b"y", b"z"]
+
+    run(scenario())
