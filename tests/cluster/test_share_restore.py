@@ -81,7 +81,7 @@ def test_flushed_groups_are_listed_and_can_be_resumed_reset_and_deleted(tmp_path
             assert {group.group_id for group in listed.groups} == set(groups)
             assert (await describe_group(client)).group_state == "Empty"
             assert await start_offsets(client) == {("t", 0): 1}
-            assert await receive(client, accept=(1, 1)) == [b"b", b"c"]
+            assert await receive(client, accept=(2, 2)) == [b"b", b"c"]
             await alter_offsets(client, {("t", 0): 0}, "reset")
             assert await receive(client, "reset") == [b"a", b"b", b"c"]
             deletion = await client.ask(ApiKey.DELETE_GROUPS, 2, {"groups_names": ["deleted"]})
@@ -92,7 +92,7 @@ def test_flushed_groups_are_listed_and_can_be_resumed_reset_and_deleted(tmp_path
         async with site(tmp_path, bucket) as place:
             status, broker, client = await started(place, "Completed")
             assert status["groups"] == 2
-            assert await receive(client) == [b"c"]
+            assert await receive(client) == [b"b"]
 
     run(scenario())
 

@@ -12,7 +12,7 @@ writes different content under the same key (invariant 4).
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
-- The start offsets of share groups are clamped in the same way. They are dropped if their topic gets a new id.
+- The state of share groups is cut in the same way. It is dropped if its topic gets a new id.
 - Commit timestamps are advanced to the creation time of the new cluster. Otherwise groups that were inactive for longer
   than `offsets.retention.minutes` would lose their offsets immediately.
 """
@@ -39,6 +39,7 @@ from strandline_tiered.keys import (
 from strandline_tiered.manifest import EntriesRemoved, Entry, Manifest, PageRef, Part, apply, empty_manifest
 from strandline_tiered.manifest_format import make_page
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.share_ranges import cut_ranges
 from strandline_tiered.topic_manifest import FINAL, TopicManifest
 
 CONSUMER_OFFSETS = "__consumer_offsets"
@@ -521,6 +522,8 @@ def _clamp(
                     count.left_out += 1
                     continue
                 new = clamped(committed, end)
+                if topic.keys.topic == SHARE_GROUP_STATE:
+                    new = new._replace(metadata=cut_ranges(new.metadata, end.end_offset))
                 count.restored += 1
                 count.clamped += new.offset != committed.offset
                 committed_at_ms = max(new.committed_at_ms, restored_at_ms)

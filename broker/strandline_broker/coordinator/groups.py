@@ -12,13 +12,13 @@ import itertools
 import logging
 from collections import deque
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
 from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
 from strandline_broker.coordinator.end_offsets import EndOffsets
-from strandline_broker.coordinator.loading import Recoveries
+from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
@@ -50,17 +50,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Marker
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.state import ShareStateStore
-    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
 
 logger = logging.getLogger(__name__)
-
-
-class SnapshotSource(Protocol):
-    """Snapshots of committed offsets in a bucket."""
-
-    async def newest_offsets(self, topic: str, topic_id: UUID, partition: int) -> OffsetsSnapshot | None:
-        """Return the newest snapshot of a partition of an internal topic, or None. Raises RemoteError."""
-        ...
 
 
 class GroupCoordinator:

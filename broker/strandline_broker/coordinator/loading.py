@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-from typing import TYPE_CHECKING, Generic, TypeAlias, cast
+from typing import TYPE_CHECKING, Generic, Protocol, TypeAlias, cast
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.coordinator.slot import M, Phase, Slot
@@ -37,10 +37,12 @@ from strandline_broker.wire.produce import ProduceResult, new_result
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+    from uuid import UUID
 
     from strandline_broker.log.log import Log
     from strandline_broker.seams.clock import Clock
     from strandline_broker.wire.batch import BatchHeader
+    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
 
 logger = logging.getLogger(__name__)
 FIRST_RETRY_S = 0.2
@@ -58,6 +60,14 @@ CHUNK_BYTES = 1 << 20
 _STRIDE = 16
 # From this many records on, a full garbage collection would cause a noticeable pause.
 _MANY_RECORDS = 10_000
+
+
+class SnapshotSource(Protocol):
+    """Snapshots of committed offsets in a bucket."""
+
+    async def newest_offsets(self, topic: str, topic_id: UUID, partition: int) -> OffsetsSnapshot | None:
+        """Return the newest snapshot of a partition of an internal topic, or None. Raises RemoteError."""
+        ...
 
 
 async def replay_log(

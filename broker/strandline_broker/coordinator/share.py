@@ -20,7 +20,7 @@ from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
-from strandline_broker.coordinator.share_recovery import start_offsets
+from strandline_broker.coordinator.share_recovery import saved_states
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.share.coordinator.operations import DELETE, Operation, check_key
 from strandline_broker.share.coordinator.shard import Call, Environment, ShareShard
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
-    from strandline_broker.coordinator.groups import SnapshotSource
+    from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.machine import Body, Ticket
     from strandline_broker.replica.manager import ReplicaManager
@@ -195,7 +195,7 @@ async def _missing_records(
     snapshot = await snapshots.newest_offsets(
         partition.topic, UUID(bytes=partition.topic_id), partition.index
     )
-    return slot.machine.missing_records(start_offsets(snapshot), clock.now_ms())
+    return slot.machine.missing_records(saved_states(snapshot), clock.now_ms())
 
 
 class ResultTicket:

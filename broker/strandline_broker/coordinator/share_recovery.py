@@ -1,8 +1,8 @@
 """Recovers share groups from the bucket's snapshots of `__share_group_state` (design section 7.1).
 
-A snapshot has the format of group offsets. It holds each share partition's start offset and record epoch, under the topic
-id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's snapshot.
-The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
+A snapshot has the format of group offsets. It holds each share partition's start offset, record epoch and batches, under
+the topic id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's
+snapshot. The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
 """
 
 from __future__ import annotations
@@ -11,15 +11,16 @@ import asyncio
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
-from strandline_broker.share.state import SharePartitionKey
+from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
+from strandline_tiered.share_ranges import decode_ranges
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from uuid import UUID
 
     from strandline_broker.cluster.view import ClusterView
-    from strandline_broker.coordinator.groups import SnapshotSource
-    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
+    from strandline_broker.coordinator.loading import SnapshotSource
+    from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot
 
 Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"
 """The (topic name, topic id, partition) of each share group."""
@@ -27,13 +28,21 @@ _READS_AT_ONCE: Final = 8
 _KEEP_S: Final = 30.0
 
 
-def start_offsets(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, int, int]]:
-    """Yield the key, start offset and record epoch of each share partition in a snapshot."""
+def saved_states(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, ShareState]]:
+    """Yield the start offset, record epoch and batches of each share partition in a snapshot. Raises FormatError."""
+    for key, saved in _entries(snapshot):
+        batches = [
+            StateBatch(first, last, DeliveryState(state), count)
+            for first, last, state, count in decode_ranges(saved.metadata)
+        ]
+        yield key, ShareState(UNSET, saved.offset, saved.leader_epoch, UNSET, batches)
+
+
+def _entries(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, CommittedOffset]]:
     for group_id, offsets in snapshot.groups.items() if snapshot is not None else ():
         for where, saved in offsets.items():
             if saved.topic_id is not None:
-                key = SharePartitionKey(group_id, saved.topic_id, where.partition)
-                yield key, saved.offset, saved.leader_epoch
+                yield SharePartitionKey(group_id, saved.topic_id, where.partition), saved
 
 
 class RestoredShareGroups:
@@ -68,7 +77,7 @@ class RestoredShareGroups:
                 for index in indexes[first : first + _READS_AT_ONCE]
             )
             for snapshot in await asyncio.gather(*reads):
-                for (group_id, topic_id, partition), _, _ in start_offsets(snapshot):
+                for (group_id, topic_id, partition), _ in _entries(snapshot):
                     topic = self._view.topic_by_id(topic_id)
                     if topic is not None:
                         groups.setdefault(group_id, []).append((topic.topic_name, topic_id, partition))

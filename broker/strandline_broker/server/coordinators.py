@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.coordinator.groups import SnapshotSource
+    from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.share_client import ShareStateClient
     from strandline_broker.coordinator.slot import Slot

@@ -470,7 +470,7 @@ class Tiering:
     # -- group offsets -------------------------------------------------------------------------------------------------
 
     async def newest_offsets(self, topic: str, topic_id: UUID, partition: int) -> OffsetsSnapshot | None:
-        """See `coordinator.groups.SnapshotSource`."""
+        """See `coordinator.loading.SnapshotSource`."""
         keys = PartitionKeys(self.cluster_id, topic, topic_id, partition)
         try:
             return await load_newest_offsets(self.store, keys)

@@ -32,6 +32,7 @@ from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import collect_offsets
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsEncoder, encode_topic
+from strandline_tiered.share_ranges import encode_ranges
 
 if TYPE_CHECKING:
     import random
@@ -317,9 +318,10 @@ def _start_offsets(states: Mapping[SharePartitionKey, Stored]) -> Iterator[_Topi
     for number, ((group, topic_id, index), stored) in enumerate(states.items()):
         state = stored.state
         if state.start_offset >= 0:
-            offset = CommittedOffset(state.start_offset, state.record_epoch, "", -1, topic_id=topic_id)
+            ranges = encode_ranges(state.batches)
+            offset = CommittedOffset(state.start_offset, state.record_epoch, ranges, -1, topic_id=topic_id)
             groups.setdefault(group, {}).setdefault(topic_id, {})[index] = offset
-        if not number % _PAUSE_EVERY:
+        if state.batches or not number % _PAUSE_EVERY:
             yield group, "", {}  # lets the caller yield to the event loop
     for group, topics in groups.items():
         for topic_id in sorted(topics):

@@ -843,8 +843,6 @@ def _notes(restore: Restore) -> Iterator[str]:
             "exactly-once does not survive a restore: committed offsets and an application's output are from different "
             "moments, so it may repeat or miss some of its work"
         )
-    if restore.offsets.share_groups:
-        yield "share groups resume at their start offsets, so acknowledged records after those are delivered again"
     yield from restore.topics.notes
     for name, why in restore.topics.skipped:
         yield f"{name}: not restored, {why}"

@@ -201,8 +201,10 @@ def with_share_state(offsets: dict[TopicPartition, CommittedOffset]) -> MemorySt
     return store
 
 
-def start_offset(topic_id: UUID, partition: int, offset: int) -> tuple[TopicPartition, CommittedOffset]:
-    return TopicPartition(str(topic_id), partition), CommittedOffset(offset, 6, "", -1, topic_id=topic_id)
+def start_offset(
+    topic_id: UUID, partition: int, offset: int, ranges: str = ""
+) -> tuple[TopicPartition, CommittedOffset]:
+    return TopicPartition(str(topic_id), partition), CommittedOffset(offset, 6, ranges, -1, topic_id=topic_id)
 
 
 def test_start_offsets_are_clamped_and_placed_where_brokers_look_for_them() -> None:
@@ -216,6 +218,14 @@ def test_start_offsets_are_clamped_and_placed_where_brokers_look_for_them() -> N
     assert (plan.groups, plan.share_groups) == ((), (GroupReport("q", 1, 1, 2),))
     (saved,) = plan.share.snapshots[share_partition_for("q", ORDERS.topic_id, 0, 7)].groups["q"].values()
     assert (saved.offset, saved.leader_epoch, saved.topic_id) == (60, 4, ORDERS.topic_id)
+
+
+def test_the_delivery_state_of_lost_records_is_dropped() -> None:
+    plan = planned(
+        with_share_state(dict([start_offset(ORDERS.topic_id, 0, 5, "7-8:0:1 50-70:2:1 72-75:4:5")]))
+    )
+    (saved,) = all_offsets(plan.share)["q"].values()
+    assert (saved.offset, saved.metadata) == (5, "7-8:0:1 50-59:2:1")
 
 
 def test_damaged_start_offsets_stop_the_restore_until_they_are_left_out() -> None:

@@ -101,10 +101,19 @@ def result_of(operation: Operation, stored: Stored | None) -> ShareState | Share
     )
 
 
-def empty_state(state_epoch: int, start_offset: int, record_epoch: int, rng: random.Random) -> ShareState:
+def _empty_state(state_epoch: int, start_offset: int, rng: random.Random) -> ShareState:
     """Return the state of a new generation, in which no record has been delivered."""
     complete_count = UNSET if start_offset == UNSET else 0
-    return ShareState(state_epoch, start_offset, record_epoch, complete_count, (), rng.getrandbits(63))
+    return ShareState(state_epoch, start_offset, UNSET, complete_count, (), rng.getrandbits(63))
+
+
+def recover(saved: ShareState, rng: random.Random) -> Stored:
+    """Return a new generation with the progress that was saved in the bucket."""
+    batches = merge((), saved.batches, saved.start_offset)
+    state = _empty_state(0, saved.start_offset, rng)._replace(
+        record_epoch=saved.record_epoch, delivery_complete_count=_count_complete(batches), batches=batches
+    )
+    return Stored(state)
 
 
 def check_key(key: SharePartitionKey) -> None:
@@ -120,7 +129,7 @@ def initialize(stored: Stored | None, operation: Operation, rng: random.Random) 
     if start_offset < UNSET:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset is negative")
     if stored is None:
-        return Stored(empty_state(state_epoch, start_offset, UNSET, rng), order=order)
+        return Stored(_empty_state(state_epoch, start_offset, rng), order=order)
     if order == NO_ORDER:
         _check_state_epoch(stored, state_epoch)
         order = stored.order
@@ -130,7 +139,7 @@ def initialize(stored: Stored | None, operation: Operation, rng: random.Random) 
         check_order(order, stored.order)
     if start_offset == UNSET:
         return stored._replace(state=stored.state._replace(state_epoch=state_epoch), order=order)
-    return Stored(empty_state(state_epoch, start_offset, UNSET, rng), stored.leader_epoch, UNSET, order)
+    return Stored(_empty_state(state_epoch, start_offset, rng), stored.leader_epoch, UNSET, order)
 
 
 def check_order(order: Order, latest: Order) -> None:

@@ -32,7 +32,7 @@ from strandline_broker.share.coordinator.operations import (
     Order,
     Stored,
 )
-from strandline_broker.share.state import SharePartitionKey
+from strandline_broker.share.state import SharePartitionKey, ShareState
 
 Call: TypeAlias = tuple[Operation, Ticket]
 """An operation and the ticket for its result. The body has "stored" (a `Stored` or None) or "error" (a KafkaError)."""
@@ -77,7 +77,7 @@ class ShareShard:
         self.size_bytes = 0
         """The estimated memory of the committed state."""
         self.offset_changes = 0
-        """Rises whenever a committed start offset changes."""
+        """Rises whenever a committed start offset or its batches change."""
 
     @property
     def committed(self) -> Mapping[SharePartitionKey, Stored]:
@@ -193,7 +193,7 @@ class ShareShard:
         growth = _size_of(key, stored) - _size_of(key, old)
         self.size_bytes += growth
         self._environment.used_bytes += growth
-        if (old and old.state.start_offset) != (stored and stored.state.start_offset):
+        if _progress_of(old) != _progress_of(stored):
             self.offset_changes += 1
 
     # -- loading -------------------------------------------------------------------------------------------------------
@@ -210,13 +210,13 @@ class ShareShard:
         """See `machine.Replayed`. The topic has no transactions."""
 
     def missing_records(
-        self, start_offsets: Iterable[tuple[SharePartitionKey, int, int]], now_ms: int
+        self, saved: Iterable[tuple[SharePartitionKey, ShareState]], now_ms: int
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield a record for each (key, start offset, record epoch) from the bucket whose key has no state."""
-        for key, start_offset, record_epoch in start_offsets:
+        """Yield a record for each state from the bucket whose key has no state."""
+        for key, state in saved:
             if key not in self._committed:
-                state = operations.empty_state(0, start_offset, record_epoch, self._environment.rng)
-                yield records.encode_key(key), records.encode_value(Stored(state), now_ms)
+                stored = operations.recover(state, self._environment.rng)
+                yield records.encode_key(key), records.encode_value(stored, now_ms)
 
     def loaded(self, now_ms: int) -> Effects:
         """See `machine.StateMachine`."""
@@ -232,6 +232,10 @@ class ShareShard:
         self._committed, self._pending = {}, {}
         self._appends.clear()
         return tickets
+
+
+def _progress_of(stored: Stored | None) -> object:
+    return stored and (stored.state.start_offset, stored.state.batches)
 
 
 def _size_of(key: SharePartitionKey, stored: Stored | None) -> int:
