@@ -6,13 +6,14 @@ from uuid import UUID
 
 import pytest
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import eventually, run, until
+from tests.harness.in_process import cluster, eventually, run, running, until
 from tests.harness.trio import ask, patch_spec, trio
 
 from strandline_broker.cluster.cluster_settings import SHARE_STATE_PARTITIONS
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.server import registration
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, StateBatch
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.controller.flush import request_flush
@@ -168,4 +169,15 @@ def test_after_the_loss_of_all_replicas_an_unclean_election_takes_start_offsets_
             assert (await client.read(KEYS[0], 1)).start_offset == 10
             assert await code_of(client.write(KEYS[0], 1, before)) is ErrorCode.FENCED_STATE_EPOCH
 
+    run(scenario())
+
+
+def test_the_state_topic_is_not_requested_while_a_broker_lacks_share_groups(tmp_path, monkeypatch):
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made) as broker:
+            with pytest.raises(KafkaError, match="upgrade all brokers"):
+                await broker.share_state.initialize(KEYS[0], 1, 0)
+            assert not broker.view.state.uses_share_groups
+
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 4)
     run(scenario())

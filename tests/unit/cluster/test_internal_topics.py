@@ -87,3 +87,16 @@ def test_settings_of_a_cluster_are_those_of_topics_and_its_own() -> None:
     }
     with pytest.raises(InvalidTopicConfig, match=r"did you mean reassignment\.max\.partitions\?"):
         cluster_settings.validate({"reassignment.max.partition": "1"}, tiering=False)
+
+
+def test_share_state_has_its_own_settings_and_never_elects_uncleanly() -> None:
+    config = {"share.coordinator.state.topic.min.isr": "3", "unclean.leader.election.enable": "true"}
+    made = internal_topics.share_group_state(config, brokers=5)
+    assert (made.name, made.partitions, made.replication_factor) == ("__share_group_state", 50, 3)
+    assert validate(made.config) == {
+        "cleanup.policy": "compact",
+        "compression.type": "producer",
+        "min.insync.replicas": "3",
+        "segment.bytes": "8388608",
+        "unclean.leader.election.enable": "false",
+    }
