@@ -238,7 +238,7 @@ def test_a_member_that_joins_during_a_reset_waits_for_it(tmp_path, store):
     run(scenario())
 
 
-def test_lost_state_is_initialized_again(tmp_path, store):
+def test_lost_state_is_initialized_again(tmp_path, store, monkeypatch):
     async def scenario():
         async with one_broker(tmp_path) as (_, broker, client):
             await alter_offsets(client, {("t", 0): 4, ("t", 1): 4})
@@ -246,11 +246,12 @@ def test_lost_state_is_initialized_again(tmp_path, store):
             await member.join(client, 2)
             await store.delete(key_of(broker, 0))
             for _ in range(3):
-                await asyncio.sleep(share_lifecycle.AUDIT_INTERVAL_S / 2)
+                await asyncio.sleep(5)
                 await member.heartbeat(client)
             assert [store.state(key_of(broker, index)).start_offset for index in (0, 1)] == [UNSET, 4]
             assert indexes(member) == [0, 1]
 
+    monkeypatch.setattr(share_lifecycle, "AUDIT_INTERVAL_S", 8)
     run(scenario())
 
 

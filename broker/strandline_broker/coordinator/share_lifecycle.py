@@ -38,7 +38,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-AUDIT_INTERVAL_S: Final = 60.0
+AUDIT_INTERVAL_S: Final = 300.0
+"""Long, because an audit costs an append to each partition of `__share_group_state` that it reads."""
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 5.0
 #: Together, these limit the calls that are in flight to the share coordinators.

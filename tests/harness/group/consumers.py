@@ -20,6 +20,7 @@ from strandline_broker.group.requests import (
     LeaveRequest,
     LeavingMember,
     PartitionCommit,
+    ShareHeartbeatRequest,
     SyncRequest,
     TopicCommit,
     TopicPartitions,
@@ -32,6 +33,7 @@ SESSION_TIMEOUT_MS = 45_000
 CLIENT = {"client_id": "c", "client_host": "/0.0.0.0"}
 _METHODS = {
     ConsumerHeartbeatRequest: "consumer_heartbeat",
+    ShareHeartbeatRequest: "share_heartbeat",
     JoinRequest: "join_group",
     SyncRequest: "sync_group",
     HeartbeatRequest: "heartbeat",

@@ -25,17 +25,16 @@ _Partition: TypeAlias = tuple[int, bytes]
 
 def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation[list[Assignment]]:
     """Assign the `assignable` partitions of the topics to which the members subscribe."""
-    pools: dict[tuple[int, ...], list[bytes]] = {}
+    pools: dict[tuple[int, ...], dict[bytes, frozenset[int]]] = {}
     for topic, subscribers in (yield from subscribers_by_topic(members, range(len(members)))):
-        if topic.topic_id in assignable:
-            pools.setdefault(tuple(subscribers), []).append(topic.topic_id)
-        yield 1 + len(subscribers) // 16
+        if ready := assignable.get(topic.topic_id, frozenset()).intersection(range(topic.partition_count)):
+            pools.setdefault(tuple(subscribers), {})[topic.topic_id] = ready
+        yield 1 + (len(subscribers) + topic.partition_count) // 16
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
     loads = [0] * len(members)
-    for indexes, topic_ids in pools.items():
+    for indexes, topics in pools.items():
         # Members with few partitions from the earlier pools are the first to get one more than the quota.
         order = sorted(indexes, key=loads.__getitem__)
-        topics = {topic_id: assignable[topic_id] for topic_id in topic_ids}
         shares = yield from _assign_pool(topics, [members[index].previous for index in order])
         for index, share in zip(order, shares, strict=True):
             by_topic: dict[bytes, list[int]] = {}

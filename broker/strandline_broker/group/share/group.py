@@ -122,7 +122,7 @@ class ShareGroup(ModernGroup[Member]):
             found = {}
             for topic in filter(None, map(self.cluster.by_name.get, self.subscribed_topics)):
                 ready = self.assignable.get(topic.topic_id, frozenset())
-                if len(ready) < topic.partition_count:
+                if not ready.issuperset(range(topic.partition_count)):
                     found[topic.topic_id] = frozenset(range(topic.partition_count)) - ready
             self._unready = self.cluster.version, found
         return self._unready[1]
