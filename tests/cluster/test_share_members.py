@@ -245,7 +245,8 @@ def test_lost_state_is_initialized_again(tmp_path, store, monkeypatch):
             member = ShareMember("a")
             await member.join(client, 2)
             await store.delete(key_of(broker, 0))
-            for _ in range(3):
+            store.fail_next(UNAVAILABLE, SUMMARIZE)
+            for _ in range(8):
                 await asyncio.sleep(5)
                 await member.heartbeat(client)
             assert [store.state(key_of(broker, index)).start_offset for index in (0, 1)] == [UNSET, 4]

@@ -40,6 +40,7 @@ logger = logging.getLogger(__name__)
 
 AUDIT_INTERVAL_S: Final = 300.0
 """Long, because an audit costs an append to each partition of `__share_group_state` that it reads."""
+_AUDIT_RETRY_S: Final = 20.0
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 5.0
 #: Together, these limit the calls that are in flight to the share coordinators.
@@ -196,8 +197,9 @@ class ShareLifecycle:
         return not group.is_empty and self._loop.time() >= self._next_audit_s.get(group, 0)
 
     async def _audit(self, group: ShareGroup) -> None:
-        """Initialize the partitions whose state is lost. Those that cannot be checked now are left to the next audit."""
-        self._next_audit_s[group] = self._loop.time() + AUDIT_INTERVAL_S
+        """Initialize the partitions whose state is lost, and schedule the next audit."""
+        self._next_audit_s[group] = self._loop.time() + _AUDIT_RETRY_S
+        group_id = group.group_id
         lost: list[TopicIdPartition] = []
 
         async def check(partition: TopicIdPartition) -> None:
@@ -205,14 +207,15 @@ class ShareLifecycle:
                 lost.append(partition)
 
         visible = [topic_id for topic_id in group.assignable if topic_id in group.cluster.by_id]
-        await self._call_all(
-            group, [(key, index) for key in visible for index in group.assignable[key]], check
-        )
+        partitions = [(key, index) for key in visible for index in group.assignable[key]]
+        outcomes = await self._call_all(group, partitions, check)
         if lost:
             self._warn(
-                group.group_id, f"the share state of {len(lost)} partitions is lost, and is initialized again"
+                group_id, f"the share state of {len(lost)} partitions is lost, and is initialized again"
             )
-            await self._try_change(group.group_id, partial(lifecycle.begin_repair, group.group_id, lost))
+            await self._try_change(group_id, partial(lifecycle.begin_repair, group_id, lost))
+        elif not first_error(outcomes.values()):
+            self._next_audit_s[group] = self._loop.time() + AUDIT_INTERVAL_S
 
     async def _resume_change(self, group: ShareGroup) -> bool:
         # A deletion frees memory, so it continues at the limit.
