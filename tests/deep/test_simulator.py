@@ -14,6 +14,7 @@ from tests.harness import search
 from tests.simulation.batch import Result, run_mutant, run_seed
 from tests.simulation.combined.mode import COMBINED_COUNTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.schedule import DURATION_S, FAULTS_LEAST, OPERATIONS_LEAST
@@ -41,9 +42,11 @@ EXERCISED = {
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
     "combined": (4, dict.fromkeys(COMBINED_COUNTS, 0)),
 }
+MUTANTS_WITH_A_RULE = COMBINED_MUTANTS | SHARE_MUTANTS
 MUTANT_NAMES = [
-    *search.sample((name for name in MUTANTS if name not in COMBINED_MUTANTS), in_slice=4),
+    *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
     *COMBINED_MUTANTS,
+    *search.sample(SHARE_MUTANTS, in_slice=3),
 ]
 # A mutant that no longer fits the function that it replaces only raises exceptions.
 HARNESS_ERRORS = {"broken off", "broken client", "broken simulator", "logged error", "unhandled error"}
@@ -89,8 +92,8 @@ def test_every_broken_rule_is_noticed(name: str) -> None:
     result = run_mutant(name)
     assert not result.ok, f"no check noticed that {MUTANTS[name].text}"
     assert set(result.rules) - HARNESS_ERRORS, result.violations
-    if name in COMBINED_MUTANTS:
-        assert COMBINED_MUTANTS[name].rule in result.rules, result.violations
+    if name in MUTANTS_WITH_A_RULE:
+        assert MUTANTS_WITH_A_RULE[name].rule in result.rules, result.violations
 
 
 @pytest.mark.parametrize("name", MUTANT_NAMES)

@@ -15,6 +15,7 @@ from strandline_broker.wire.apis import ApiKey
 _TIMEOUT_S = 6.0
 _ATTEMPTS = 4
 _TOPIC_RESOURCE = 2
+_GROUP_RESOURCE = 32
 _SET = 0
 
 
@@ -48,6 +49,14 @@ class Admin:
             "resource_name": details["topic"],
             "configs": (change,),
         }
+        await self._ask(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": (resource,), "validate_only": False}
+        )
+
+    async def configure_group(self, group: str, config: dict[str, str]) -> None:
+        """Change the settings of a group."""
+        changes = [{"name": name, "config_operation": _SET, "value": value} for name, value in config.items()]
+        resource = {"resource_type": _GROUP_RESOURCE, "resource_name": group, "configs": changes}
         await self._ask(
             ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": (resource,), "validate_only": False}
         )

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
+from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.simulation.loop import Process, VirtualLoop
 from tests.simulation.network import SimNetwork
 from tests.simulation.node import PORT, Node
@@ -17,6 +19,7 @@ from tests.simulation.store_server import StoreServer
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    PARTITION_SET,
     TOPIC,
     ClusterState,
     PartitionSet,
@@ -25,6 +28,9 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import broker_count, may_remove
+from strandline_operator.controller.users import UserController
+from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.passwords import SecretPasswords
 
 if TYPE_CHECKING:
     from tests.simulation.bucket import Bucket
@@ -72,8 +78,16 @@ class ControllerHost:
     async def _run(self, process: Process) -> None:
         cluster = self.cluster
         clock = SimClock(cluster.loop)
+        store, tenancy, users = cluster.store_for(self.host, process), {}, None
+        if cluster.namespaces:
+            tenancy = {"open_store": lambda namespace: cluster.store_for(self.host, process, namespace)}
+            passwords, rng = SecretPasswords(KubernetesClient(FakeApi())), random.Random(self.rng.random())
+            users = UserController(
+                store, cluster.name, passwords, lambda _: None, now_ms=clock.now_ms, rng=rng, **tenancy
+            )
+            tenancy["confine"] = users.confine
         self.controller = Controller(
-            cluster.store_for(self.host, process),
+            store,
             cluster.name,
             monotonic=clock.monotonic,
             now_ms=clock.now_ms,
@@ -81,7 +95,10 @@ class ControllerHost:
             rng=random.Random(self.rng.random()),
             placement_wait_s=3.0,
             check_interval_s=1.0,
+            **tenancy,
         )
+        if users is not None:
+            process.spawn(users.run(), "users")
         await self.controller.run()
 
     def kill(self) -> None:
@@ -110,9 +127,13 @@ class Cluster:
         self.server = StoreServer(
             random.Random(rng.random()), now_ms=self.clock.now_ms, time=loop.time, history=200
         )
+        self.namespaces: dict[str, StoreServer] = {}
+        """The objects in tenants' namespaces."""
         self.broker_settings = dict(BROKER_SETTINGS)
         self.paths: dict[str, StorePath] = {}
         self.stores: dict[str, MemoryStore] = {}
+        self._decoded_version = 0
+        self._decoded: list[PartitionSet] = []
         self._rng = random.Random(rng.random())
         self.nodes = [Node(self, number, random.Random(rng.random())) for number in range(machines)]
         for node in self.nodes[brokers:]:
@@ -133,15 +154,22 @@ class Cluster:
         """Whether the brokers run the log cleaner."""
         return self.broker_settings["log_cleaner_enable"] == "true"
 
-    def store_for(self, host: str, process: Process) -> MemoryStore:
-        """Return a new client of the store for a process on `host`."""
+    def add_namespaces(self, names: Iterable[str]) -> None:
+        """Add namespaces for tenants. Controllers that start afterwards also reconcile Users."""
+        for name in names:
+            self.namespaces[name] = StoreServer(
+                random.Random(name), now_ms=self.clock.now_ms, time=self.loop.time, history=200
+            )
+
+    def store_for(self, host: str, process: Process, namespace: str = "") -> MemoryStore:
+        """Return a new client of the store for a process on `host`, by default for the Cluster's namespace."""
         path = self.paths.get(host)
         if path is None:
             path = self.paths[host] = StorePath(
                 self.loop, self.network.links, host, random.Random(self._rng.random()), self.store_faults
             )
-        store = MemoryStore(self.server, path)
-        self.stores[host] = store
+        store = MemoryStore(self.namespaces[namespace] if namespace else self.server, path)
+        self.stores[f"{host}/{namespace}" if namespace else host] = store
         process.on_end(_StoreEnd(store))
         return store
 
@@ -149,14 +177,18 @@ class Cluster:
         """Return a client of the store that no fault affects."""
         return MemoryStore(self.server)
 
+    async def set_spec(self, field: str, value: object) -> None:
+        """Set a field of the Cluster's spec."""
+        store = self.admin_store()
+        obj = await store.get(CLUSTER, self.name)
+        operation = {"op": "add", "path": f"/spec/{field}", "value": value}
+        await store.patch_if(CLUSTER, self.name, uid=obj["metadata"]["uid"], tests=[], operations=[operation])
+
     # -- scaling --
 
     async def scale(self, brokers: int) -> None:
         """Change the number of brokers, as `kubectl scale` does."""
-        store = self.admin_store()
-        obj = await store.get(CLUSTER, self.name)
-        operation = {"op": "replace", "path": "/spec/replicas", "value": brokers}
-        await store.patch_if(CLUSTER, self.name, uid=obj["metadata"]["uid"], tests=[], operations=[operation])
+        await self.set_spec("replicas", brokers)
 
     def supervise(self) -> None:
         """Keep the desired number of brokers running, like a Kubernetes that is never stale or unavailable."""
@@ -237,9 +269,11 @@ class Cluster:
         await self.admin_store().create(TOPIC, new_object(TOPIC, name, spec))
 
     def partition_sets(self) -> list[PartitionSet]:
-        """Return the PartitionSets directly from the store."""
-        objects, _ = self.server.list_objects("PartitionSet")
-        return [PartitionSet.from_object(obj) for obj in objects]
+        """Return the PartitionSets directly from the store. The checks poll them, so they are decoded once per write."""
+        if (version := self.server.last_change(PARTITION_SET)) != self._decoded_version:
+            objects, _ = self.server.list_objects(PARTITION_SET)
+            self._decoded_version, self._decoded = version, [PartitionSet.from_object(obj) for obj in objects]
+        return self._decoded
 
     def node(self, broker_id: int) -> Node:
         """Return the machine of a broker."""

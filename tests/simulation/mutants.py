@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Step
 from tests.simulation.tiering_mutants import TIERING_MUTANTS
@@ -263,4 +264,5 @@ MUTANTS: dict[str, Mutant] = {
     **TIERING_MUTANTS,
     **TRANSACTION_MUTANTS,
     **COMBINED_MUTANTS,
+    **SHARE_MUTANTS,
 }

@@ -215,6 +215,8 @@ class Simulation:
         config = {"offsets.topic.num.partitions": "1"}
         if schedule.transactions is not None:
             config["transaction.state.log.num.partitions"] = str(STATE_PARTITIONS)
+        if schedule.combined:
+            config["share.coordinator.state.topic.num.partitions"] = "1"
         await cluster.create(BROKERS, config, flush=schedule.flush)
         for topic in schedule.topics:
             await cluster.create_topic(topic.name, topic.partitions, 3, topic.config)

@@ -85,6 +85,11 @@ class StoreServer:
         found = [_load(body) for _, body in sorted(self._objects[kind].items())]
         return [obj for obj in found if object_rules.has_label(obj, label)], str(self._version)
 
+    def last_change(self, kind: str) -> int:
+        """Return the version of the last write of a kind, or 0."""
+        changes = self._changes[kind]
+        return changes[-1].version if changes else self._floors[kind]
+
     def changes_after(self, kind: str, version: int) -> list[Change]:
         """Return the changes after `version`. Raises Gone."""
         if not self._floors[kind] <= version <= self._version:

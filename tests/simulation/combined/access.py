@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,61 +11,109 @@ from typing import TYPE_CHECKING, Any
 from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
-from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.combined.feature import FIRST_STEP_S, LAST_STEP_S, Action, Draft, Feature, World
+from tests.simulation.combined.shares import GROUP, WORKERS
+from tests.simulation.schedule import Step
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_broker.cluster.model import ACCESS_RULES, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_broker.cluster.store import NotFound
+from strandline_broker.net.connection import Connection
 from strandline_broker.security.acl import AclRule
 from strandline_tiered.cluster_record import decode_record
 from strandline_tiered.keys import parse_record_key
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
+    from tests.simulation.mutant import Patch
 
 RULE = "restored ACLs differ"
 _USERS = 4
+_AUTHORIZATION = {"type": "simple", "superUsers": ["ANONYMOUS"]}
+_WORKER = "User:worker"
+
+
+def _read_rule(principal: str, kind: str, name: str, permission: str = "Allow") -> AclRule:
+    fields = {"resourceType": kind, "resourceName": name, "permission": permission}
+    return AclRule.from_object({"principal": principal, "operation": "Read", **fields})
 
 
 class Access(Feature):
-    """Changes the AccessRules of Kafka clients. Authorization stays off, so the other features are not affected."""
+    """Changes the AccessRules of Kafka clients. Only the share workers are subject to them."""
 
-    counts = ("ACLs revoked", "ACLs restored")
+    counts = ("ACLs revoked", "ACLs restored", "share requests denied")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._rules: list[dict[str, str]] = []
         self._objects: dict[str, bytes] = {}
+        self._users: list[int] = []
+        self._denials: list[tuple[str, str]] = []
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
-        """Replace the set of allowed users a few times."""
+        """Replace the set of allowed users a few times. Sometimes enable authorization, and deny the workers access."""
         for _ in range(rng.randint(2, 4)):
             draft.add_step(rng, "set-acls", {"users": rng.sample(range(_USERS), rng.randrange(_USERS))})
+        if rng.random() < 0.4:
+            draft.steps.append(Step(1.1, "enable-authorization", {}))
+            # The first denial precedes most faults, which would keep the workers from noticing it.
+            for at in (FIRST_STEP_S, round(rng.uniform(FIRST_STEP_S, LAST_STEP_S), 3)):
+                kind, name = rng.choice((("Group", GROUP), *(("Topic", one.name) for one in draft.topics)))
+                details = {"type": kind, "name": name, "lasts": round(rng.uniform(2, 5), 3)}
+                draft.steps.append(Step(at, "deny-workers", details))
+
+    def patches(self) -> list[Patch]:
+        """Give each connection the principal of its host, because simulated clients do not authenticate."""
+        init = Connection.__init__
+
+        def authenticated(connection: Connection, *arguments: Any) -> None:
+            init(connection, *arguments)
+            connection.principal = self.world.principals.get(connection.peer[0], connection.principal)
+
+        return [(Connection, "__init__", authenticated)]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
-        return {"set-acls": self._set_acls}
+        return {"set-acls": self._set_acls, "enable-authorization": self._enable, "deny-workers": self._deny}
+
+    async def _enable(self, _: dict[str, Any]) -> None:
+        self.world.principals |= {f"{GROUP}-{number}": _WORKER for number in range(WORKERS)}
+        self._write_rules()
+        await self.world.cluster.set_spec("authorization", _AUTHORIZATION)
+
+    async def _deny(self, details: dict[str, Any]) -> None:
+        denial = details["type"], details["name"]
+        self._denials.append(denial)
+        self._write_rules()
+        try:
+            await asyncio.sleep(details["lasts"])
+        finally:
+            self._denials.remove(denial)
+            self._write_rules()
 
     async def _set_acls(self, details: dict[str, Any]) -> None:
-        server = self.world.cluster.server
-        fields = {"permission": "Allow", "operation": "Read", "resourceType": "Topic", "resourceName": "t"}
-        acls = tuple(
-            AclRule.from_object({**fields, "principal": f"User:u{user}"}) for user in details["users"]
-        )
-        (cluster,), _ = server.list_objects(CLUSTER)
-        wanted = AccessRules(cluster["metadata"]["name"], CREATED_BY_KAFKA_ADMIN, acls).to_object()
+        self._users = details["users"]
+        self._write_rules()
+
+    def _write_rules(self) -> None:
+        cluster = self.world.cluster
+        acls = [_read_rule(f"User:u{user}", "Topic", "t") for user in self._users]
+        if self.world.principals:
+            acls += (_read_rule(_WORKER, kind, "*") for kind in ("Topic", "Group"))
+            acls += (_read_rule(_WORKER, *denial, "Deny") for denial in sorted(set(self._denials)))
+        wanted = AccessRules(cluster.name, CREATED_BY_KAFKA_ADMIN, tuple(acls)).to_object()
         former, self._rules = self._rules, wanted["spec"]["rules"]
         self.journal.count("ACLs revoked", sum(rule not in self._rules for rule in former))
-        store, (existing, _) = self.world.cluster.admin_store(), server.list_objects(ACCESS_RULES)
-        if existing:
-            metadata, operation = (
-                existing[0]["metadata"],
-                {"op": "add", "path": "/spec", "value": wanted["spec"]},
-            )
-            await store.patch_if(
-                ACCESS_RULES, metadata["name"], uid=metadata["uid"], tests=[], operations=[operation]
-            )
+        name, operations = (
+            wanted["metadata"]["name"],
+            [{"op": "add", "path": "/spec", "value": wanted["spec"]}],
+        )
+        try:
+            uid = cluster.server.get(ACCESS_RULES, name)["metadata"]["uid"]
+        except NotFound:
+            cluster.server.create(ACCESS_RULES, wanted)
         else:
-            await store.create(ACCESS_RULES, wanted)
+            cluster.server.patch_if(ACCESS_RULES, name, uid, [], operations, None)
 
     def _newest_record(self) -> bytes | None:
         objects = self.world.tiers.ledger.bucket.objects
@@ -96,9 +145,10 @@ class Access(Feature):
         bucket = MemoryStore()
         bucket.objects.update(self._objects)
         (source,) = {parsed[0] for parsed in map(parse_record_key, self._objects) if parsed is not None}
-        async with site(
-            Path("/restored"), bucket, bootstrap={"fromBucket": "Required", "clusterId": str(source)}
-        ) as new:
+        spec = {"bootstrap": {"fromBucket": "Required", "clusterId": str(source)}}
+        if self.world.principals:
+            spec["authorization"] = _AUTHORIZATION
+        async with site(Path("/restored"), bucket, **spec) as new:
             new.start_restore()
             await until(lambda: new.status.get("phase") in ("Completed", "Stalled"))
             restored = [

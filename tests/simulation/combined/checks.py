@@ -214,6 +214,8 @@ def check_upload_deadline(
 
     The deadline counts from the acknowledgement. A record that became due during a fault is due when the fault ends.
     """
+    if state.uploaded_end >= state.last_stable_offset:
+        return
     for ack, write in history.acknowledged(state.log):
         due = max(ack.at + deadline_s, state.able_since) + UPLOAD_SLACK_S
         if state.uploaded_end <= ack.offset < state.last_stable_offset and now > due:

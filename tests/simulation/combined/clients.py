@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -26,6 +27,7 @@ _TOMBSTONE_CHANCE = 0.35
 _DELIVERY_S = 2.5
 _METADATA_MAX_AGE_S = 3.0
 _FETCH_BYTES = 2_000
+_SIDE_ATTEMPTS = 3
 
 
 class Recorder:
@@ -146,6 +148,28 @@ async def write_plain(recorder: Recorder) -> None:
         else:
             recorder.acknowledge(writes, produced.base_offset)
             transaction.outcome = Outcome.COMMITTED
+
+
+async def write_side_topic(client: SimClient, history: History, topic: str, interval_s: float = 0.8) -> None:
+    """Write to a topic that only share groups read, until the client stops.
+
+    A new leader may get a large batch first, which takes all offsets that an unclean election has freed.
+    """
+    partition, epoch = (topic, 0), 0
+    for number in itertools.count():
+        await asyncio.sleep(client.rng.uniform(0.5, 1.5) * interval_s)
+        if client.stopping:
+            return
+        transaction = history.begin(f"{client.name}.{number}")
+        transaction.outcome = Outcome.UNKNOWN
+        for _ in range(_SIDE_ATTEMPTS):
+            if (leader := client.leader(partition)) is not None:
+                size = client.rng.choice((1, 2) if leader.epoch == epoch else (1, 20))
+                writes = [history.add_write(transaction, partition, b"k") for _ in range(size)]
+                if not (await _produce(client, leader.broker, writes)).error:
+                    epoch = leader.epoch
+                    break
+            await client.refresh()
 
 
 async def _produce(client: SimClient, broker: int, writes: list[Write]) -> messages.Produced:

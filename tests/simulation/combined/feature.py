@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from uuid import UUID
 
 from tests.simulation.admin import Admin
 from tests.simulation.combined.history import History
 from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan, TransactionPlan
 
+from strandline_broker.security.acl import Permission
+
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
     from tests.simulation.cluster import Cluster
     from tests.simulation.combined.checks import Finding
+    from tests.simulation.combined.share_workers import ShareGroup
     from tests.simulation.journal import TopicPartition
     from tests.simulation.mutant import Patch
     from tests.simulation.seats import Seats
@@ -71,10 +75,37 @@ class World:
         self.new_client = new_client
         self.history = History()
         self.admin = Admin(new_client("combined-admin", 0))
+        self.is_healed = False
+        """Whether the faults have ended."""
+        self.side_topics: list[str] = []
+        """Topics that steps have created, and that only share groups read."""
+        self.share_groups: list[ShareGroup] = []
+        self.principals: dict[str, str] = {}
+        """The principal of each host that is not a super user. It is empty while authorization is off."""
+        self._topic_names: dict[UUID, str] = {}
 
-    def live_partitions(self, *, hidden: bool = False) -> Iterator[LivePartition]:
-        """Yield the partitions of the schedule's topics; with `hidden`, also those that are deleted but not purged."""
-        names = {topic.name for topic in self.schedule.topics}
+    def topic_name(self, topic_id: UUID) -> str:
+        """Return a topic's name, or an empty string if it was purged before the first call."""
+        if topic_id not in self._topic_names:
+            self._topic_names |= {part.topic_id: part.topic_name for part in self.cluster.partition_sets()}
+        return self._topic_names.setdefault(topic_id, "")
+
+    def denied_topics(self, broker_id: int, host: str) -> set[str]:
+        """Return the topics that a host must not read, according to the Deny rules that a broker has received."""
+        node, principal = self.cluster.node(broker_id), self.principals.get(host)
+        parts = node.broker.view.access_rules() if principal and node.ready else None
+        rules = (rule for part in parts or () for rule in part.rules if rule.principal == principal)
+        return {rule.resource_name for rule in rules if rule.permission is Permission.DENY}
+
+    def live_partitions(
+        self, names: Collection[str] | None = None, *, hidden: bool = False
+    ) -> Iterator[LivePartition]:
+        """Yield the partitions of these topics, by default the schedule's.
+
+        With `hidden`, also yield those that are deleted but not purged.
+        """
+        if names is None:
+            names = {topic.name for topic in self.schedule.topics}
         for slice_ in self.cluster.partition_sets():
             topic_id = slice_.topic_id.bytes
             label = self.journal.label(slice_.topic_name, topic_id)
@@ -141,6 +172,9 @@ class Feature:
     async def reveal(self) -> bool:
         """Make data visible that `inspect` could not see. Return True to repeat the recovery and the inspection."""
         return False
+
+    async def stop(self) -> None:
+        """Stop the feature's clients. This is called only if the cluster has recovered."""
 
     def check(self) -> Iterable[Finding]:
         """Compare the results with the history."""

@@ -8,7 +8,6 @@ import struct
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
-from uuid import UUID
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
@@ -61,8 +60,8 @@ class Member:
     def __init__(self, client: SimClient, world: World, commits: dict[TopicPartition, list[Commit]]) -> None:
         self.client = client
         self._world = world
-        self._names: dict[UUID, str] = {}
         self.owned: dict[TopicPartition, float] = {}
+        self.is_idle = False
         self._topics = [topic.name for topic in world.schedule.topics]
         self._commits = commits
         self._coordinator = -1
@@ -152,18 +151,14 @@ class Member:
         self._check(response.error_code)
         self._epoch = response.member_epoch
         topics = response.assignment.topic_partitions
-        assigned = [(self._name_of(one.topic_id), index) for one in topics for index in one.partitions]
+        assigned = [
+            (self._world.topic_name(one.topic_id), index) for one in topics for index in one.partitions
+        ]
         if self.owned.keys() - assigned:
             await asyncio.sleep(self.client.rng.uniform(0, 1.5))  # it finishes its work before it revokes
             await self._commit()
         self._own(assigned)
         self._reported = [{"topic_id": one.topic_id, "partitions": one.partitions} for one in topics]
-
-    def _name_of(self, topic_id: UUID) -> str:
-        """Return a topic's name, or an empty string if it has been purged."""
-        if topic_id not in self._names:
-            self._names |= {part.topic_id: part.topic_name for part in self._world.cluster.partition_sets()}
-        return self._names.setdefault(topic_id, "")
 
     def _own(self, partitions: Iterable[TopicPartition]) -> None:
         now = self.client.loop.time()
@@ -200,7 +195,7 @@ class Member:
         self._own(_decode(synced.assignment))
 
     async def _commit(self) -> None:
-        if not self.owned:
+        if not self.owned or self.is_idle:
             return
         client, owned, sent = self.client, self.owned, self.client.loop.time()
         position = int(sent * _OFFSETS_PER_S)
@@ -324,6 +319,11 @@ class Groups(Feature):
                 ]
                 if len(owners) != 1:
                     yield "group does not settle", f"{topic.name}-{index} is owned by {owners}"
+
+    async def inspect(self) -> None:
+        """Stop the commits, so that a flush can find the cluster quiescent."""
+        for member in self._members:
+            member.is_idle = True
 
     def check(self) -> Iterator[Finding]:
         """No member may commit for a partition for which another member has committed since it received it."""

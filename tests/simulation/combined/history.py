@@ -125,6 +125,8 @@ class History:
         self.commits: dict[GroupPartition, list[OffsetCommit]] = defaultdict(list)
         self.flushed_before = -math.inf
         """When the last completed flush was requested."""
+        self.share_offsets: dict[float, dict[GroupPartition, int]] = {}
+        """The stored start offsets of share groups at the time of each flush request."""
 
     def add_commit(self, group: str, partition: TopicPartition, offset: int, now: float) -> OffsetCommit:
         """Add an offset that a group is about to commit."""

@@ -21,7 +21,10 @@ from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
+from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
+from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
+from tests.simulation.combined.unclean import Unclean
 from tests.simulation.mutant import patched
 from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
 from tests.simulation.tiering_schedule import tiering_settings
@@ -32,7 +35,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.model import Object
 
 COMBINED_SEEDS = 4_000_000
-# `Records` is last, because its inspection lets time pass.
+# `Records` is last, because its inspection lets time pass. `Shares` may flush the bucket for `Restore`.
 FEATURES: tuple[type[Feature], ...] = (
     Compaction,
     Tiering,
@@ -40,8 +43,11 @@ FEATURES: tuple[type[Feature], ...] = (
     Moves,
     Policies,
     Groups,
+    Unclean,
+    Shares,
     Restore,
     Access,
+    Tenants,
     Flush,
     Records,
 )
@@ -91,7 +97,7 @@ def fixed_schedule(
         seed,
         topics,
         steps,
-        settings=CLEANER_SETTINGS | tiering_settings(deadline_ms),
+        settings=CLEANER_SETTINGS | SHARE_SETTINGS | tiering_settings(deadline_ms),
         constants={"OFFLINE_TIMEOUT_S": 0.0},
         duration_s=steps[-1].at + 4,
         tiering=True,
@@ -135,6 +141,7 @@ class Combined:
 
     async def finish(self, recover: Callable[[], Awaitable[bool]]) -> None:
         """Wait for the recovery, collect the results and check them. `recover` reports its own failure."""
+        self._world.is_healed = True
         for feature in self._features:
             feature.faults_ended()
         for _ in range(_MAX_INSPECTIONS):
@@ -143,6 +150,8 @@ class Combined:
             for feature in self._features:
                 await feature.inspect()
             if not any([await feature.reveal() for feature in self._features]):
+                for feature in self._features:
+                    await feature.stop()
                 break
         else:
             self._world.journal.violation("broken simulator", "features keep revealing data")

@@ -18,17 +18,20 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import committed
 from tests.harness.in_process import cluster, run, running, until
 from tests.harness.raw_client import FETCH_V, Client, fetch, row
+from tests.harness.share_client import start_offsets
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Feature, World
-from tests.simulation.combined.history import Replay, Seen, read_committed
+from tests.simulation.combined.history import GroupPartition, Replay, Seen, read_committed
+from tests.simulation.combined.share_history import check_restored_start_offsets
 
-from strandline_broker.cluster.internal_topics import partition_for
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_broker.log.transactions import decode_aborted
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.cli.tier_restore import make_objects, tiers
 from strandline_tiered.keys import SegmentName, parse_key
 from strandline_tiered.object_store import PartsSource
+from strandline_tiered.offsets_snapshot import decode_offsets
 from strandline_tiered.restore import BucketRestore, read_cluster
 from strandline_tiered.restore_plan import Choice, plan_offsets, plan_topics
 from strandline_tiered.topic_manifest import decode_topic_manifest
@@ -52,6 +55,8 @@ class Restore(Feature):
         "compacted ranges replaced",
         "records restored",
         "offsets restored",
+        "share offsets restored",
+        "flushed share offsets checked",
     )
 
     def __init__(self, world: World) -> None:
@@ -188,7 +193,45 @@ class Restore(Feature):
             *(("not restored", f"{log}: {plan.problems}") for log in sorted(self._expected.keys() - planned)),
             *(("not restored", problem) for problem in offsets.problems),
             *await self._compare_offsets(broker, client, offsets),
+            *await self._compare_share_offsets(broker, client, offsets),
         ]
+
+    def _share_snapshot(self) -> dict[GroupPartition, int]:
+        """Return the start offsets in the lost cluster's newest snapshot. The state topic has one partition."""
+        keys = [key for key in self._objects if key.endswith(".offsets") and SHARE_GROUP_STATE in key]
+        groups = decode_offsets(self._objects[max(keys)]).groups if keys else {}
+        offsets = {}
+        for group, saved in groups.items():
+            for (name, index), committed_offset in saved.items():
+                topic_id = UUID(name)
+                label = self.journal.label(self.world.topic_name(topic_id), topic_id.bytes)
+                offsets[group, (label, index)] = committed_offset.offset
+        return offsets
+
+    async def _compare_share_offsets(
+        self, broker: Broker, client: Client, plan: OffsetsPlan
+    ) -> list[Finding]:
+        """Describe the start offsets in the restored cluster, and compare them with the snapshot and the last flush."""
+        logs = {(label.partition("#")[0], index): (label, index) for label, index in self._expected}
+        ends = {
+            log: found.log.end_offset for name, log in logs.items() if (found := broker.replicas.find(*name))
+        }
+        restored = {}
+        for group in (report.group for report in plan.share_groups if report.restored):
+            await until(
+                lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots())
+            )
+            offsets = await start_offsets(client, group)
+            restored |= {(group, logs[name]): offset for name, offset in offsets.items()}
+        at_flush = self.world.history.share_offsets.get(self._flushed_before, {})
+        flushed = {key: offset for key, offset in at_flush.items() if key[1] in ends and offset >= 0}
+        for group in self.world.share_groups:
+            for log, reset in group.history.resets.items():
+                if reset.ended_at >= self._flushed_before and (group.name, log) in flushed:
+                    flushed[group.name, log] = min(flushed[group.name, log], reset.offset)
+        self.journal.count("share offsets restored", len(restored))
+        self.journal.count("flushed share offsets checked", len(flushed))
+        return list(check_restored_start_offsets(restored, self._share_snapshot(), flushed, ends))
 
     async def _compare_offsets(self, broker: Broker, client: Client, plan: OffsetsPlan) -> list[Finding]:
         """Fetch the offsets of every group from the restored coordinator, and compare them with the commits."""

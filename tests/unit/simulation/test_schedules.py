@@ -93,7 +93,10 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
         kinds.update(step.kind for step in schedule.steps)
     operations = {"delete-topic", "delete-oldest", "move", "scale", "elect-preferred"}
     features = {"change-policy", "flush", "pause-member", "set-acls", "start-members"}
-    assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations, *features}
+    shares = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset"}
+    shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
+    tenants = {"add-tenants", "share-tenant-topic", "claim-access"}
+    assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations, *features, *shares, *tenants}
 
 
 def test_a_new_feature_leaves_the_other_steps_of_a_seed_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,217 @@
+"""What the leaders delivered to one share group, what its workers acknowledged, and the rules that connect the two."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import combinations
+from typing import TYPE_CHECKING, NamedTuple
+
+from tests.harness.share_client import ACCEPT, GAP, REJECT, RELEASE, RENEW
+from tests.simulation.combined.history import Outcome
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.checks import Finding
+    from tests.simulation.combined.history import GroupPartition, History, Seen
+    from tests.simulation.journal import TopicPartition
+
+DELIVERY_LIMIT = 3
+LOCK_S = 3.0
+
+
+@dataclass(eq=False)
+class Session:
+    """A share session. `open_at` is the send time of its last successful request, so it was still open then."""
+
+    open_at: float = -math.inf
+
+
+@dataclass
+class Delivery:
+    """One offset that a leader acquired for a member. A probe adds it, because the response may be lost."""
+
+    log: TopicPartition
+    offset: int
+    member: str
+    count: int
+    leader_epoch: int
+    acquired_at: float
+    id: bytes = b""
+    """The record's id. It is empty if the offset has no record, or if the response was lost."""
+    requested_at: float = -math.inf
+    """The send time of the fetch, if its response has arrived."""
+    session: Session = field(default_factory=Session, repr=False)
+    renewed_at: float = -math.inf
+    """The send time of the last confirmed renewal."""
+    ack_type: int | None = None
+    ack_sent_at: float = math.inf
+    confirmed_at: float = math.inf
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the member accepted or rejected the record, with or without a confirmation."""
+        return self.ack_type in (ACCEPT, REJECT)
+
+    @property
+    def locked_until(self) -> float:
+        """The time until which the member certainly held the lock."""
+        expires_at = max(self.acquired_at, self.renewed_at) + LOCK_S
+        return min(expires_at, self.ack_sent_at, self.session.open_at)
+
+    def confirm(self, ack_type: int, sent_at: float, now: float) -> None:
+        """Note that the leader has confirmed an acknowledgement."""
+        if ack_type != RENEW:
+            self.confirmed_at = now
+        elif now < self.acquired_at + LOCK_S:
+            # A later confirmation proves no lock, because a leader ignores offsets that the group has finished.
+            self.renewed_at = sent_at
+
+
+@dataclass
+class Reset:
+    """An offset reset, from its first request to its confirmation."""
+
+    offset: int
+    began_at: float
+    ended_at: float = math.inf
+
+
+class Election(NamedTuple):
+    """The start of a leader epoch in a partition that may lose records."""
+
+    log: TopicPartition
+    leader_epoch: int
+
+
+class Required(NamedTuple):
+    """A record that the group must finish."""
+
+    log: TopicPartition
+    offset: int
+    id: bytes
+
+
+class ShareHistory:
+    """The history of one share group. Each `check_` method yields the broken rule and a description."""
+
+    def __init__(self, *, read_committed: bool) -> None:
+        self.read_committed = read_committed
+        self.deliveries: list[Delivery] = []
+        """In the order of acquisition."""
+        self.resets: dict[TopicPartition, Reset] = {}
+        self.elections: dict[Election, int] = {}
+        """The log end offset of each new leader."""
+
+    def _is_reset_between(self, first: Delivery, second: Delivery) -> bool:
+        reset = self.resets.get(first.log)
+        if reset is None or first.offset < reset.offset:
+            return False
+        return first.acquired_at <= reset.ended_at and reset.began_at <= second.acquired_at
+
+    def _is_truncated_between(self, first: Delivery, second: Delivery) -> bool:
+        older, newer = sorted((first.leader_epoch, second.leader_epoch))
+        return any(
+            log == first.log and older < epoch <= newer and end_offset <= first.offset
+            for (log, epoch), end_offset in self.elections.items()
+        )
+
+    def _pairs(self, key: Callable[[Delivery], Hashable]) -> Iterator[tuple[Delivery, Delivery]]:
+        """Yield the pairs of deliveries with the same key, in order, unless a reset or a truncation separates them."""
+        grouped = defaultdict(list)
+        for delivery in self.deliveries:
+            grouped[key(delivery)].append(delivery)
+        for deliveries in grouped.values():
+            for first, second in combinations(deliveries, 2):
+                if not (self._is_reset_between(first, second) or self._is_truncated_between(first, second)):
+                    yield first, second
+
+    def count_reused_offsets(self) -> int:
+        """Count the records that were delivered at the offset of a finished record that the log has lost."""
+        finished = {(one.log, one.offset): one.id for one in reversed(self.deliveries) if one.is_finished}
+        return sum(one.is_finished and finished[one.log, one.offset] != one.id for one in self.deliveries)
+
+    def check_confirmations(self) -> Iterator[Finding]:
+        """A confirmed acknowledgement binds its leader and all later ones. It binds a deposed leader for later fetches."""
+        for first, second in self._pairs(lambda one: (one.log, one.offset)):
+            is_deposed = second.leader_epoch < first.leader_epoch
+            if (second.requested_at if is_deposed else second.acquired_at) <= first.confirmed_at:
+                continue
+            if first.is_finished:
+                yield "delivered after acknowledgement", f"{second} after {first}"
+            elif first.ack_type == RELEASE and second.count <= first.count:
+                yield "wrong delivery count", f"{second} after {first}"
+
+    def check_locks(self) -> Iterator[Finding]:
+        """A leader must not acquire a record that is locked."""
+        for first, second in self._pairs(lambda one: (one.log, one.offset, one.leader_epoch)):
+            if second.acquired_at < first.locked_until:
+                yield "two locks", f"{second} during {first}"
+
+    def check_records(self, history: History) -> Iterator[Finding]:
+        """Each record must have the offset that its producer was told, and with `read_committed` must not be aborted."""
+        for delivery in self.deliveries:
+            write = history.writes.get(delivery.id)
+            if write is None:
+                continue
+            if (
+                write.ack is not None
+                and write.ack.log == delivery.log
+                and write.ack.offset != delivery.offset
+            ):
+                yield "moved", f"{delivery} was produced at {write.ack.offset}"
+            if self.read_committed and write.transaction.outcome is Outcome.ABORTED:
+                yield "aborted record", str(delivery)
+
+    def check_finished(self, required: Iterable[Required]) -> Iterator[Finding]:
+        """Each record must be accepted or rejected, or reach the delivery limit. After a reset, it must do so again."""
+        finished_at: dict[tuple[TopicPartition, int, bytes], float] = {}
+        for one in self.deliveries:
+            if one.is_finished or (one.count >= DELIVERY_LIMIT and one.ack_type != GAP):
+                finished_at[one.log, one.offset, one.id] = one.acquired_at
+        for record in required:
+            reset = self.resets.get(record.log, Reset(0, -math.inf))
+            # A lost response has no id. The probe supplies the id where an offset can be reused.
+            at = max(finished_at.get(key, -math.inf) for key in (record, (record.log, record.offset, b"")))
+            if record.offset >= reset.offset and at <= reset.began_at:
+                yield (
+                    "record skipped",
+                    f"{record} was neither acknowledged nor delivered {DELIVERY_LIMIT} times",
+                )
+
+
+def required_records(log: TopicPartition, records: Iterable[Seen], *, compacted: bool) -> list[Required]:
+    """Return the records of a final log that no replica's cleaner can have removed before they were delivered."""
+    if compacted:
+        records = (seen for seen in {seen.key: seen for seen in records}.values() if seen.value is not None)
+    return [Required(log, seen.offset, seen.id) for seen in records]
+
+
+def check_restored_start_offsets(
+    restored: Mapping[GroupPartition, int],
+    snapshot: Mapping[GroupPartition, int],
+    flushed: Mapping[GroupPartition, int],
+    ends: Mapping[TopicPartition, int],
+) -> Iterator[Finding]:
+    """A restored start offset must be that of the snapshot, clamped to `ends`, and at least that of the last flush.
+
+    After a flush of the idle cluster, it is therefore exactly the final one.
+    """
+    for key in sorted(restored.keys() | snapshot.keys() | flushed.keys()):
+        if (end := ends.get(key[1])) is None:
+            continue
+        offset, text = (
+            restored.get(key, -1),
+            f"share group {key[0]} starts at {restored.get(key)} in {key[1]}",
+        )
+        if offset != min(snapshot.get(key, -1), end):
+            yield (
+                "wrong restored offset",
+                f"{text}; the snapshot has {snapshot.get(key)}, and the log ends at {end}",
+            )
+        elif offset < min(flushed.get(key, -1), end):
+            yield (
+                "stale restored offset",
+                f"{text}, but was at {flushed[key]} before the last completed flush",
+            )
