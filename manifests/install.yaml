@@ -4222,7 +4222,7 @@ data:
         {
           "id": 9,
           "type": "timeseries",
-          "title": "Consumer group lag",
+          "title": "Group lag",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 12, "y": 13},
           "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
@@ -4308,6 +4308,60 @@ data:
           "gridPos": {"h": 8, "w": 8, "x": 16, "y": 31},
           "fieldConfig": {"defaults": {"unit": "bytes", "min": 0}, "overrides": []},
           "targets": [{"refId": "A", "expr": "sum(strandline_tier_unprotected_bytes{job=~\"$job\"})", "legendFormat": "all topics"}],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {"id": 18, "type": "row", "title": "Share groups", "collapsed": false, "gridPos": {"h": 1, "w": 24, "x": 0, "y": 39}, "panels": []},
+        {
+          "id": 19,
+          "type": "timeseries",
+          "title": "Acknowledged records by type",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 0, "y": 40},
+          "fieldConfig": {"defaults": {"unit": "cps", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (type) (rate(strandline_share_acknowledged_records_total{job=~\"$job\"}[$__rate_interval]))",
+              "legendFormat": "{{type}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 20,
+          "type": "timeseries",
+          "title": "Failed deliveries",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 8, "y": 40},
+          "fieldConfig": {"defaults": {"unit": "cps", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(rate(strandline_share_lock_expiries_total{job=~\"$job\"}[$__rate_interval]))",
+              "legendFormat": "lock expired"
+            },
+            {
+              "refId": "B",
+              "expr": "sum(rate(strandline_share_delivery_limit_records_total{job=~\"$job\"}[$__rate_interval]))",
+              "legendFormat": "dropped at the delivery limit"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 21,
+          "type": "timeseries",
+          "title": "Share sessions",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 16, "y": 40},
+          "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (instance) (strandline_share_sessions{job=~\"$job\"})",
+              "legendFormat": "{{instance}}"
+            }
+          ],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
         }
       ]

@@ -19,6 +19,7 @@ from confluent_kafka import Consumer, Producer
 from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
+from tests.harness.share_workers import holding_first_record
 
 from strandline_operator.cli.admin import topics as admin_topics
 from strandline_operator.cli.client import UnknownTopicError
@@ -323,6 +324,26 @@ def test_a_reset_creates_a_group_only_with_a_topic_and_says_so(shell: Shell) -> 
     shell.out("groups", "reset", "auditors", "--topic", "aside", "--to", "end")
     shell.out("groups", "delete", "auditors", "--topic", "ahead")
     assert json.loads(shell.out("groups", "list", "auditors", "-o", "json"))["topics"] == ["aside"]
+
+
+def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> None:
+    def rows(*command: str) -> list[list[str]]:
+        return [line.split() for line in shell.out(*command).splitlines()]
+
+    shell.out("produce", "jobs", text=b"0\n1\n2\n3\n")
+    shell.out("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1")
+    with holding_first_record(shell.server, "queue", "jobs", 3):
+        assert ["queue", "stable", "1", "jobs", "share"] in rows("groups")
+        assert ["jobs", "0", "1", "4", "1", "1"] in rows("groups", "describe", "queue")
+        assert ["queue", "stable", "1", "1", "share"] in rows("describe", "jobs")
+        assert "has 1 member (worker)" in shell.error("groups", "reset", "queue", "--to", "beginning")
+    assert "queue" in completed(shell, "strandline groups describe")
+    assert ["jobs", "0", "1", "0"] in rows("groups", "reset", "queue", "--to", "beginning")
+    assert json.loads(shell.out("groups", "list", "queue", "-o", "json"))["lag"] == 4
+    shell.out("groups", "delete", "queue", "--topic", "jobs")
+    assert rows("groups", "describe", "queue") == [["share", "group", "queue:", "empty,", "0", "members"]]
+    shell.out("groups", "delete", "queue")
+    assert "there is no group queue" in shell.error("groups", "describe", "queue")
 
 
 def test_a_login_comes_from_a_file_and_never_from_the_command_line(shell: Shell) -> None:

@@ -10,6 +10,9 @@ committed an offset. Leaders count the records that follow each committed offset
 after the end of a count are assumed to be records. So a small lag is exact, and a large one is an upper limit. Counts that
 found no record are kept, so that a group at a transaction marker costs nothing later, and a long aborted transaction is
 skipped over several rounds.
+
+A share group's start offsets take the place of committed offsets. Its lag in a partition is the smaller of two upper
+limits: the count, which includes acknowledged records, and the number of unfinished offsets, which includes markers.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.handlers.list_offsets import COUNT_FROM, LATEST
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import RecordCount, batch_limit
 from strandline_broker.wire import cold
@@ -96,15 +100,17 @@ class GroupLags:
         self._remote_ends: dict[_Partition, int] = {}
         self._counted: dict[_Position, _Counted] = {}
         self._round = 0
+        self._shares = ShareProgress(broker)
 
     async def compute(self) -> Lags:
         """Compute the current lags. A pair is omitted if the end offset of any of its partitions is unknown."""
+        await self._shares.refresh(REQUEST_TIMEOUT_S)
         await self._fetch_remote_ends()
         await self._count()
         found: list[GroupLag] = []
         processed = 0
-        for group, group_type, topic, offsets in self._committed():
-            lag = self._lag(topic, offsets)
+        for group, group_type, topic, offsets, completed in self._committed():
+            lag = self._lag(topic, offsets, completed)
             if lag is not None:
                 found.append(GroupLag(group, topic, lag, group_type))
             processed += len(offsets)
@@ -115,14 +121,15 @@ class GroupLags:
         shown = await asyncio.to_thread(heapq.nsmallest, MAX_LAGS, found, _most_behind)
         return Lags(shown, len(found) - len(shown))
 
-    def _committed(self) -> Iterator[tuple[str, str, str, Mapping[int, int]]]:
-        """Yield each group, its type and each of its topics that exists, with the committed offsets by partition."""
+    def _committed(self) -> Iterator[Progress]:
+        """Yield each group's progress in each of its topics that exists."""
         for slot in self._broker.groups.active_slots():
             for group in slot.machine.groups_with_offsets():
                 group_type = "consumer" if slot.machine.is_consumer_group(group) else "classic"
                 for topic, offsets in slot.machine.committed_offsets(group).items():
                     if self._broker.view.topic_by_name(topic) is not None:
-                        yield group, group_type, topic, offsets
+                        yield Progress(group, group_type, topic, offsets, {})
+        yield from self._shares.by_topic()
 
     def _distances(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
         """Yield each position that is not at the end of its partition, with that end; -1 if the end is unknown."""
@@ -132,20 +139,25 @@ class GroupLags:
             if view is not None and not 0 <= end <= offset:
                 yield _Position(topic, view.topic_id, index, max(offset, 0)), end
 
-    def _lag(self, topic: str, offsets: Mapping[int, int]) -> int | None:
+    def _lag(self, topic: str, offsets: Mapping[int, int], completed: Mapping[int, int]) -> int | None:
         lag = 0
         for position, end in self._distances(topic, offsets):
             if end < 0:
                 return None
             counted = self._counted.get(position)
-            lag += end - position.offset if counted is None else counted.records + max(0, end - counted.end)
+            records = (
+                end - position.offset if counted is None else counted.records + max(0, end - counted.end)
+            )
+            if done := completed.get(position.partition):
+                records = min(records, max(0, end - position.offset - done))
+            lag += records
         return lag
 
     async def _count(self) -> None:
         """Have the leaders count the records after the committed offsets that are due."""
         ends: dict[_Position, int] = {}
         processed = 0
-        for _, _, topic, offsets in self._committed():
+        for _, _, topic, offsets, _ in self._committed():
             ends.update(self._distances(topic, offsets))
             if len(ends) >= MAX_TRACKED:
                 break
@@ -218,7 +230,7 @@ class GroupLags:
             return
         wanted: dict[int, set[_Partition]] = defaultdict(set)
         processed = 0
-        for _, _, topic, offsets in self._committed():
+        for _, _, topic, offsets, _ in self._committed():
             for index in offsets:
                 state = broker.view.partition(topic, index)
                 if state is not None and broker.replicas.find(topic, index) is None and state.leader >= 0:

@@ -35,6 +35,7 @@ from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
 from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
 from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
 
@@ -312,6 +313,18 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: len(broker.handlers.sessions),
     ),
     _Row(
+        "strandline_share_sessions",
+        _GAUGE,
+        "Open sessions of share consumers.",
+        lambda broker: len(broker.share_delivery.sessions) if broker.share_delivery is not None else 0,
+    ),
+    _Row(
+        "strandline_share_partitions",
+        _GAUGE,
+        "Pairs of share group and leader partition whose delivery state is in memory.",
+        lambda broker: len(broker.share_delivery.partitions) if broker.share_delivery is not None else 0,
+    ),
+    _Row(
         "strandline_transactional_ids",
         _GAUGE,
         "Transactional ids that this broker coordinates.",
@@ -488,6 +501,32 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _GAUGE,
         "Compacted logs that are not cleaned any more, because cleaning them failed.",
         lambda broker: len(broker.cleaning.cleaner.uncleanable) if broker.cleaning is not None else 0,
+    ),
+)
+
+_SHARE: Final[tuple[_Row[DeliveryCounters], ...]] = (
+    _Row(
+        "strandline_share_acknowledged_records",
+        _COUNTER,
+        "Records that share consumers acknowledged, by type: accept, release, reject or renew.",
+        lambda share: {
+            kind.name.lower(): share.acknowledged[kind]
+            for kind in AcknowledgeType
+            if kind is not AcknowledgeType.GAP
+        },
+        "type",
+    ),
+    _Row(
+        "strandline_share_lock_expiries",
+        _COUNTER,
+        "Records that a share consumer did not acknowledge before their acquisition lock expired.",
+        lambda share: share.lock_expiries,
+    ),
+    _Row(
+        "strandline_share_delivery_limit_records",
+        _COUNTER,
+        "Records that were archived unprocessed, because they reached a share group's delivery limit.",
+        lambda share: share.archived_at_limit,
     ),
 )
 
@@ -851,7 +890,7 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     _Row(
         "strandline_group_lag_records",
         _GAUGE,
-        "Records of a topic after a group's committed offsets, without transaction markers and aborted records.",
+        "Records of a topic that a consumer group or share group has yet to process, without markers and aborted records.",
         lambda lags: {(row.group, row.topic): row.lag for row in lags.shown},
         ("group", "topic"),
     ),
@@ -1010,12 +1049,13 @@ def take_snapshot(broker: Broker) -> Snapshot:
 
 def begin_snapshot(broker: Broker) -> Snapshot:
     """Copy every value but those of open partitions, which `count_partitions` adds."""
-    disk, cleaning = broker.disk_watch, broker.cleaning
+    disk, cleaning, share = broker.disk_watch, broker.cleaning, broker.share_delivery
     snapshot = Snapshot(
         [
             *_read(_BROKER, broker),
             *(_read(_DISK, disk) if disk.pressure.total_bytes >= 0 else ()),
             *_read(_SERVICE, broker),
+            *_read(_SHARE, share.counters if share is not None else DeliveryCounters()),
             *_read(_CLEANER, cleaning.cleaner.metrics if cleaning is not None else CleanerMetrics()),
         ]
     )

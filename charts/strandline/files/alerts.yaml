@@ -172,6 +172,15 @@ groups:
           summary: "Group {{ $labels.group }} falls behind on {{ $labels.topic }}"
           description: "Its lag is {{ $value }} records and has been growing for 30 minutes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
+      - alert: StrandlineShareRecordsDropped
+        expr: sum by (namespace) (increase(strandline_share_delivery_limit_records_total[15m])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Share groups drop records at the delivery limit"
+          description: "About {{ $value | humanize }} records were archived unprocessed in 15 minutes. They are not delivered again."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-share-group-drops-records
       - alert: StrandlineRequestsRefused
         expr: sum by (namespace, limit) (rate(strandline_limits_reached_total[5m])) > 0
         for: 10m

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -32,7 +32,7 @@ from strandline_operator.cli.output import (
     printable,
     warn,
 )
-from strandline_operator.cli.positions import Position, PositionType
+from strandline_operator.cli.positions import Partition, Position, PositionType
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
@@ -196,7 +196,7 @@ class _Reset(NamedTuple):
     """A planned change of a group's offsets. A group that does not exist yet has the state DEAD."""
 
     group: Group
-    before: Offsets
+    before: Mapping[Partition, int | None]
     after: Offsets
 
 

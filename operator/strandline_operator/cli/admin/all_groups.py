@@ -12,6 +12,7 @@ from strandline_operator.cli.admin.groups import SHARE, Group, GroupListing, Off
 from strandline_operator.cli.admin.python_client import BrokerError, LazyAdmin, UnsupportedSettingError
 from strandline_operator.cli.client import Target
 from strandline_operator.cli.counting import lags
+from strandline_operator.cli.positions import Partition
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -77,13 +78,13 @@ class AllGroups:
             raise groups.no_group(name, self.list_consuming()[0])
         return group
 
-    def offsets(self, group: Group) -> Offsets:
-        """Return the committed offsets of a consumer group, or the start offsets of a share group."""
+    def offsets(self, group: Group) -> Mapping[Partition, int | None]:
+        """Return the committed offsets of a consumer group, or the start offsets of a share group, which may be unknown."""
         if group.type != SHARE:
             return groups.committed_offsets(self._admin, [group.name])[group.name]
         with self._python.use() as python:
             found = share_groups.start_offsets(python, group.name)
-        return {partition: offset.start for partition, offset in found.items() if offset.start is not None}
+        return {partition: offset.start for partition, offset in found.items()}
 
     def set_offsets(self, group: Group, offsets: Offsets) -> None:
         """Change the offsets of a group without members. This creates a group that does not exist."""
