@@ -15,6 +15,7 @@ from tests.browser.contents import HTML, HUGE_BYTES, ODD, ORDERS, START_MS
 from tests.browser.views import keys, records, rows, visit
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.share_workers import holding_first_record
 from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.browser
@@ -158,6 +159,25 @@ def test_a_group_of_the_new_protocol_shows_its_type_and_members(console: Page, c
         expect(rows(console, "Partitions")).to_contain_text(["reader", "reader"])
     finally:
         member.close()
+
+
+def test_a_share_group_shows_its_members_start_offset_and_lag(console: Page, cluster: DevCluster) -> None:
+    server = ("--server", cluster.bootstrap)
+    strandline("produce", "jobs", "--key-separator", ":", *server, stdin="a:0\nb:1\nc:2\nd:3\n")
+    try:
+        strandline("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1", *server)
+        with holding_first_record(cluster.bootstrap, "queue", "jobs", 3):
+            visit(console, "topics/jobs/consumers")
+            expect(rows(console, "Consumers")).to_have_text(["queueStableshare11"])
+            visit(console, "groups")
+            expect(rows(console, "Groups").filter(has_text="queue")).to_contain_text("Stablesharejobs11")
+            console.get_by_role("link", name="queue").click()
+            expect(rows(console, "Members")).to_contain_text(["worker"])
+            expect(rows(console, "Partitions")).to_have_text(["jobs 01141Oldest record"])
+            console.get_by_role("link", name="Oldest record").click()
+            expect(keys(console).first).to_have_text("b")
+    finally:
+        strandline("topics", "delete", "jobs", *server)
 
 
 def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:

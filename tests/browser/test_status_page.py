@@ -28,7 +28,7 @@ def test_a_topic_shows_offsets_and_consumers_but_no_records_or_acls(status_page:
     page.get_by_role("link", name="orders").click()
     expect(rows(page, "Partitions").locator("td:nth-child(5)")).to_have_text([str(ORDERS // 3)] * 3)
     page.get_by_role("link", name="Consumers").click()
-    expect(rows(page, "Consumers").filter(has_text=HTML)).to_have_text(f"{HTML}{ORDERS // 3 - 8}")
+    expect(rows(page, "Consumers").filter(has_text=HTML)).to_have_text(f"{HTML}classic{ORDERS // 3 - 8}")
     assert page.locator("main img").count() == 0
     page.get_by_role("link", name="Records").click()
     expect(page.get_by_text("Records are not available on a broker's port")).to_be_visible()

@@ -152,6 +152,9 @@ def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup:
     run("tuner", "topics alter plain --config retention.ms=30d")
     for line in ("topics create new", "topics delete new", "groups delete own"):
         run("owner", line)
+    run("member", "groups reset own --type share --topic plain --to 1")
+    assert json.loads(run("watcher", "groups list own -o json"))["lag"] == 2
+    run("owner", "groups delete own")
     assert (
         run("watcher", "topics describe plain").splitlines()[2].split()[-1] == "0-2"
     )  # kafka-python with mutual TLS
