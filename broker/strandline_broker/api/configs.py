@@ -382,7 +382,7 @@ async def _alter_state(
 
     def decide(old: Mapping[str, str]) -> dict[str, str]:
         if section == GROUP_SECTION:
-            return _group_configs(change, old)
+            return _group_configs(broker, change, old)
         return _broker_configs(broker, change, old, one_broker=key != ALL_BROKERS)
 
     if validate_only:
@@ -392,10 +392,10 @@ async def _alter_state(
         await write_configs(broker, section, key, decide)
 
 
-def _group_configs(change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
+def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
     new = change.apply(old, lambda name: _list_default(group_config.GROUP_CONFIGS.get(name)))
     try:
-        return group_config.validate(new)
+        return group_config.validate(new, broker.config.share_lock_range_ms)
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
 

@@ -261,6 +261,11 @@ class BrokerSettings(Protocol):
         """Longest time that a request may wait."""
         ...
 
+    @property
+    def share_lock_range_ms(self) -> tuple[int, int]:
+        """Lowest and highest lock duration that a share group may set."""
+        ...
+
     def kafka_configs(self) -> Mapping[str, tuple[str | None, str, str, str | None]]:
         """Return {name: (value, type name, documentation, default)} for DescribeConfigs."""
         ...

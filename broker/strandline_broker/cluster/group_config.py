@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 
 from strandline_broker.cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
 from strandline_broker.cluster.topic_config import TopicConfig as ConfigKey
@@ -21,6 +22,7 @@ _BY_DURATION = re.compile(
     re.ASCII,
 )
 _AUTO_OFFSET_RESET = "share.auto.offset.reset"
+_LOCK_DURATION = "share.record.lock.duration.ms"
 
 
 def _milliseconds(
@@ -78,7 +80,7 @@ _TABLE = (
         choices=("read_committed", "read_uncommitted"),
     ),
     _milliseconds(
-        "share.record.lock.duration.ms",
+        _LOCK_DURATION,
         30_000,
         "Time that a member of a share group has to acknowledge a record before others may get it.",
         minimum=15_000,
@@ -112,8 +114,8 @@ GROUP_CONFIGS: Mapping[str, ConfigKey] = {config.name: config for config in _TAB
 """Every group configuration by name, in alphabetical order."""
 
 
-def validate(configs: Mapping[str, str]) -> dict[str, str]:
-    """Return the given configs in canonical form.
+def validate(configs: Mapping[str, str], lock_range_ms: tuple[int, int] | None = None) -> dict[str, str]:
+    """Return the given configs in canonical form. `lock_range_ms` replaces the default limits of the lock duration.
 
     Raises InvalidTopicConfig, with a message for the user, for unknown names and values out of range.
     """
@@ -122,6 +124,8 @@ def validate(configs: Mapping[str, str]) -> dict[str, str]:
         definition = GROUP_CONFIGS.get(name)
         if definition is None:
             raise InvalidTopicConfig(f"Unknown group config name: {name}{suggest(name, GROUP_CONFIGS)}")
+        if name == _LOCK_DURATION and lock_range_ms is not None:
+            definition = replace(definition, minimum=lock_range_ms[0], maximum=lock_range_ms[1])
         checked[name] = definition.normalise(text)
         if name == _AUTO_OFFSET_RESET:
             _check_auto_offset_reset(definition, checked[name])

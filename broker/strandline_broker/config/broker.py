@@ -682,6 +682,20 @@ class BrokerConfig(TieringConfig):
         minimum=1,
         maximum=3_600_000,
     )
+    group_share_min_record_lock_duration_ms: int = key(
+        15_000,
+        "Lowest `share.record.lock.duration.ms` that a share group may set.",
+        kafka="group.share.min.record.lock.duration.ms",
+        minimum=1,
+        maximum=30_000,
+    )
+    group_share_max_record_lock_duration_ms: int = key(
+        60_000,
+        "Highest `share.record.lock.duration.ms` that a share group may set.",
+        kafka="group.share.max.record.lock.duration.ms",
+        minimum=30_000,
+        maximum=3_600_000,
+    )
     group_share_delivery_count_limit: int = key(
         5,
         "Number of deliveries to a share group after which an unacknowledged record is archived.",
@@ -871,6 +885,11 @@ class BrokerConfig(TieringConfig):
             name = spec.kafka or f"strandline.{entry.name.replace('_', '.')}"
             shown[name] = (_text(getattr(self, entry.name)), type_name, spec.doc, _text(entry.default))
         return shown
+
+    @property
+    def share_lock_range_ms(self) -> tuple[int, int]:
+        """Lowest and highest lock duration that a share group may set."""
+        return self.group_share_min_record_lock_duration_ms, self.group_share_max_record_lock_duration_ms
 
     def group_config(self) -> GroupConfig:
         """Return the settings of the group coordinator."""

@@ -96,6 +96,14 @@ def test_group_values_out_of_range(name: str, text: str) -> None:
         group_config.validate({name: text})
 
 
+def test_the_broker_chooses_the_range_of_lock_durations() -> None:
+    name = "share.record.lock.duration.ms"
+    for text in ("1000", "600000"):
+        assert group_config.validate({name: text}, (1_000, 600_000)) == {name: text}
+    with pytest.raises(InvalidTopicConfig, match="no more than 600000"):
+        group_config.validate({name: "600001"}, (1_000, 600_000))
+
+
 def test_levels_of_brokers() -> None:
     both = {"max.connections": " 7 ", "leader.replication.throttled.rate": "1"}
     assert broker_config.validate(both, one_broker=True) == {**both, "max.connections": "7"}
