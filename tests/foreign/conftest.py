@@ -24,7 +24,25 @@ if TYPE_CHECKING:
     from tests.foreign.cluster import Cluster
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-SMALL_INTERNAL_TOPICS = {"offsets.topic.num.partitions": "3", "transaction.state.log.num.partitions": "3"}
+SMALL_INTERNAL_TOPICS = {
+    "offsets.topic.num.partitions": "3",
+    "transaction.state.log.num.partitions": "3",
+    "share.coordinator.state.topic.num.partitions": "3",
+}
+SHORT_GROUP_TIMES_MS = {
+    "consumer": {"session.timeout.ms": 8_000, "heartbeat.interval.ms": 1_000},
+    "share": {"session.timeout.ms": 8_000, "heartbeat.interval.ms": 500, "record.lock.duration.ms": 4_000},
+}
+
+
+def group_settings(*, kafka: bool) -> dict[str, str]:
+    """Return the broker settings for short group timeouts. Kafka also needs its lower limits changed."""
+    return {
+        f"group.{kind}.{prefix}{name}": str(value)
+        for kind, times_ms in SHORT_GROUP_TIMES_MS.items()
+        for name, value in times_ms.items()
+        for prefix in (("", "min.") if kafka else ("",))
+    }
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -52,16 +70,21 @@ def cluster() -> Iterator[Cluster]:
         yield Cluster(bootstrap, None)
         return
     factor = int(os.environ.get("FOREIGN_FACTOR", "1"))
+    kafka = os.environ.get("STRANDLINE_FOREIGN_SYSTEM") == "kafka"
     config = {
         **SMALL_INTERNAL_TOPICS,
+        **group_settings(kafka=False),
         "default.replication.factor": str(factor),
         "min.insync.replicas": str(max(1, factor - 1)),
     }
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="foreign-", dir=cache))
-    kafka = os.environ.get("STRANDLINE_FOREIGN_SYSTEM") == "kafka"
-    broker: Broker = Kafka(directory) if kafka else Strandline(directory, brokers=factor, config=config)
+    broker: Broker = (
+        Kafka(directory, config=group_settings(kafka=True))
+        if kafka
+        else Strandline(directory, brokers=factor, config=config)
+    )
     try:
         broker.prepare()
         broker.start()
@@ -84,13 +107,15 @@ def three_brokers() -> Iterator[ThreeBrokers]:
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="foreign-three-", dir=cache))
-    config = {**SMALL_INTERNAL_TOPICS, "default.replication.factor": "3", "min.insync.replicas": "2"}
     kafka = os.environ.get("STRANDLINE_FOREIGN_SYSTEM") == "kafka"
-    for name, value in {"session.timeout.ms": "8000", "heartbeat.interval.ms": "1000"}.items():
-        if kafka:
-            config |= {f"group.consumer.{name}": value, f"group.consumer.min.{name}": value}
-        else:
-            config[f"group_consumer_{name.replace('.', '_')}"] = value
+    config = {
+        **SMALL_INTERNAL_TOPICS,
+        **group_settings(kafka=kafka),
+        "default.replication.factor": "3",
+        "min.insync.replicas": "2",
+        "log.cleaner.backoff.ms": "2000",
+        "log.retention.check.interval.ms": "2000",
+    }
     brokers: ThreeBrokers = (
         KafkaCluster(directory, "Kafka", config)
         if kafka
