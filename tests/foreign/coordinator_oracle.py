@@ -99,6 +99,7 @@ class ComparedCoordinator(Coordinator):
         settings = {
             "group.initial.rebalance.delay.ms": 0,
             "group.consumer.max.size": self.config.consumer_max_size,
+            "group.share.max.size": self.config.share_max_size,
             "group.consumer.migration.policy": self.config.consumer_migration_policy,
         }
         log = [(key.hex(), value and value.hex()) for _, key, value in self._kafka_log]
@@ -343,4 +344,6 @@ def _encode(request):
                 0,
                 body | {"topics": [{"name": topic.name, "partitions": [{"partition_index": 0}]}]},
             )
+    if request.topics is not None:
+        body["topics"] = [{"name": one.name, "partition_indexes": one.partitions} for one in request.topics]
     return ApiKey.OFFSET_FETCH, 9, {"require_stable": body.pop("require_stable"), "groups": [body]}

@@ -27,6 +27,7 @@ import org.apache.kafka.coordinator.common.runtime.*;
 import org.apache.kafka.coordinator.group.*;
 import org.apache.kafka.coordinator.group.api.assignor.*;
 import org.apache.kafka.coordinator.group.assignor.RangeAssignor;
+import org.apache.kafka.coordinator.group.assignor.SimpleAssignor;
 import org.apache.kafka.coordinator.group.assignor.UniformAssignor;
 import org.apache.kafka.coordinator.group.metrics.GroupCoordinatorMetrics;
 import org.apache.kafka.coordinator.group.modern.MemberAssignmentImpl;
@@ -34,7 +35,7 @@ import org.apache.kafka.timeline.SnapshotRegistry;
 
 /**
  * Runs Kafka's GroupCoordinatorShard on virtual time. Each line of standard input is a JSON command, and each line of
- * standard output is its result. See tests/foreign/test_group_coordinator.py.
+ * standard output is its result. See tests/foreign/test_group_coordinator.py and test_share_group_coordinator.py.
  */
 public class CoordinatorOracle {
     static final HexFormat HEX = HexFormat.of();
@@ -143,6 +144,10 @@ public class CoordinatorOracle {
 
     public static class Range extends GivenTarget { public Range() { super(new RangeAssignor()); } }
 
+    public static class Simple extends GivenTarget implements ShareGroupPartitionAssignor {
+        public Simple() { super(new SimpleAssignor()); }
+    }
+
     static byte[] bytes(JsonNode hex) { return HEX.parseHex(hex.asText()); }
 
     static Uuid uuid(String hex) {
@@ -163,6 +168,7 @@ public class CoordinatorOracle {
         Map<String, Object> settings = new HashMap<>();
         command.get("settings").fields().forEachRemaining(entry -> settings.put(entry.getKey(), entry.getValue().asText()));
         settings.put("group.consumer.assignors", List.of(Uniform.class.getName(), Range.class.getName()));
+        settings.put("group.share.assignors", List.of(Simple.class.getName()));
         timeouts.clear();
         Clock clock = new Clock();
         shard = new GroupCoordinatorShard.Builder(GroupCoordinatorConfig.fromProps(settings), new GroupConfigManager(Map.of()))
@@ -235,7 +241,20 @@ public class CoordinatorOracle {
         return CompletableFuture.completedFuture(respond(context, request));
     }
 
+    /** Completes the initialization of share state right after the heartbeat that starts it. */
+    static ApiMessage shareHeartbeat(RequestContext context, ShareGroupHeartbeatRequestData request) {
+        var result = commit(shard.shareGroupHeartbeat(context, request));
+        Map<Uuid, Set<Integer>> partitions = new HashMap<>();
+        result.getValue().ifPresent(wanted -> wanted.groupTopicPartitionData().topicsData().forEach(topic -> topic.partitions().forEach(
+            one -> partitions.computeIfAbsent(topic.topicId(), id -> new HashSet<>()).add(one.partition()))));
+        commit(shard.initializeShareGroupState(request.groupId(), partitions));
+        return result.getKey();
+    }
+
     static ApiMessage respond(RequestContext context, ApiMessage request) {
+        if (request instanceof ShareGroupHeartbeatRequestData r) return shareHeartbeat(context, r);
+        if (request instanceof ShareGroupDescribeRequestData r)
+            return new ShareGroupDescribeResponseData().setGroups(shard.shareGroupDescribe(r.groupIds(), LATEST));
         if (request instanceof ConsumerGroupHeartbeatRequestData r) return commit(shard.consumerGroupHeartbeat(context, r));
         if (request instanceof HeartbeatRequestData r) return commit(shard.classicGroupHeartbeat(context, r));
         if (request instanceof LeaveGroupRequestData r) return commit(shard.classicGroupLeave(context, r));
