@@ -86,6 +86,7 @@ def fake_broker(*partitions: Any) -> Any:
         tiering=None,
         transaction_watch=SimpleNamespace(hanging=()),
         keeper=None,
+        share_delivery=None,
         cleaning=SimpleNamespace(
             cleaner=SimpleNamespace(
                 metrics=CleanerMetrics(cleanings=3, bytes_freed=700, cpu_s=1.5), uncleanable=["t-0"]
