@@ -1094,6 +1094,9 @@ class Log:
             self.set_segments([segment])
             self.start_offset = self._wanted_start = offset
             self.epochs.clear()
+            # A snapshot at `offset` would keep transactions open whose markers the leader may have removed.
+            while self.snapshots:
+                self._remove_snapshot(self.snapshots.pop())
             self.changes.add(self._start_writer(offset), self._adopt_tier_start)
             self._finish_truncation()
             self.changes.add(partial(self.compaction.reset, 0))
@@ -1113,8 +1116,6 @@ class Log:
         """
         if not epochs:
             return
-        while self.snapshots:
-            self._remove_snapshot(self.snapshots.pop())
         self.producers.load(producers, offset, self.now_ms)
         self.take_snapshot()
         self.sync()

@@ -134,6 +134,18 @@ def test_truncation_rolls_back_the_transaction_state(open_log: OpenLog) -> None:
     assert (aborted(log), log.first_unstable_offset) == ([], ALL_SETTLED)
 
 
+def test_a_reset_to_the_offset_of_a_snapshot_forgets_open_transactions(open_log: OpenLog) -> None:
+    """A follower that had missed the marker kept the transaction open, so it discarded its log forever."""
+    log = open_log(SMALL)
+    write(log, 7)
+    log.roll(NOW_MS)
+    assert log.snapshots == [log.end_offset]
+    log.reset_to(log.end_offset)
+    assert log.first_unstable_offset == ALL_SETTLED
+    log.close()
+    assert open_log(SMALL, clean=True).first_unstable_offset == ALL_SETTLED
+
+
 def test_a_marker_above_the_high_watermark_settles_nothing_after_a_restart(open_log: OpenLog) -> None:
     log = open_log(SMALL)
     append(log, make_batch())
