@@ -17,6 +17,7 @@ from benchmarks.clusters import BROKERS, StrandlineCluster
 from benchmarks.experiment import Experiment, Row, System, Values, Workspace, medians
 from benchmarks.load import LoadError
 from benchmarks.systems import HOST
+from strandline_broker.tasks import MAX_FIRST_DELAY_S
 
 PER_TOPIC = 10
 NEW_TOPICS = 30
@@ -25,7 +26,7 @@ _IDLE_S = 30
 _TOPICS_AT_ONCE = 100
 _RETRY_S = 0.02
 _SETTLED_S = 3.0
-_SETTLED_PERCENT = 20.0
+_SETTLED_PERCENT = 10.0
 _TIMEOUT_S = 600.0
 
 
@@ -56,9 +57,10 @@ def measure(system: System, workspace: Workspace) -> Values:
     names = [f"events-{number}" for number in range(partitions // PER_TOPIC)]
     with workspace.three_brokers(system) as cluster:
         assert isinstance(cluster, StrandlineCluster)
+        started_at = time.monotonic()
         for first in range(0, len(names), _TOPICS_AT_ONCE):
             _create(cluster, names[first : first + _TOPICS_AT_ONCE], PER_TOPIC)
-        _settle(cluster)
+        _await_first_sweep(cluster, started_at)
         writer = Writer(cluster, names)
         writer.write()
         _settle(cluster)
@@ -139,6 +141,15 @@ def _create(cluster: StrandlineCluster, names: Sequence[str], partitions: int) -
         made.result()
 
 
+def _await_first_sweep(cluster: StrandlineCluster, started_at: float) -> None:
+    """Wait until brokers that were running at `started_at` have finished their first retention check.
+
+    That check syncs every changed log. It must not fall into a measurement, which would depend on how fast the setup was.
+    """
+    time.sleep(max(0, started_at + MAX_FIRST_DELAY_S - time.monotonic()))
+    _settle(cluster)
+
+
 def _settle(cluster: StrandlineCluster) -> None:
     """Wait until no process is busy."""
     deadline = time.monotonic() + _TIMEOUT_S
@@ -191,8 +202,8 @@ def _kill(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
         "failover_cpu_s": processes.machine_cpu_s() - cpu_before_s,
     }
     cluster.await_another_process(broker, pid)
-    _settle(cluster)
     await_full(cluster)
+    _await_first_sweep(cluster, time.monotonic())
     writer.write()
     return values
 
@@ -204,6 +215,7 @@ EXPERIMENT = Experiment(
         "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for "
         f"{_IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU, "
         "and is omitted if that difference is negative. "
+        "Every measurement waits for the brokers' first retention check, which syncs all changed logs. "
         "Each broker is killed once and restarted immediately. A failover or restart ends when a client has written to "
         "every partition."
     ),
