@@ -94,7 +94,9 @@ def failed_tests(document: Any, tests: Iterable[tuple[str, Any]]) -> list[tuple[
     """
     failed = []
     for path, expected in tests:
-        actual = resolve(document, path)
+        actual = _resolve(document, parse(path))
+        if actual is expected:
+            continue  # the usual case, because epochs are small integers
         holds = equal(None if actual is MISSING else actual, expected)
         if actual is MISSING:
             actual = None
@@ -178,6 +180,7 @@ def _apply_to_array(parent: list[Any], last: str, op: str, value: Any, path: str
         parent[index] = value
 
 
+@lru_cache(maxsize=1_024)
 def _index(token: str, last: int) -> int | None:
     """Return an array index in [0, last], or None. RFC 6901 allows neither signs nor leading zeros."""
     if not (token.isascii() and token.isdigit()) or (len(token) > 1 and token[0] == "0"):

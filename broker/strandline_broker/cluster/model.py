@@ -667,7 +667,7 @@ class PartitionState:
     @property
     def isr_ids(self) -> tuple[int, ...]:
         """Broker ids of the ISR."""
-        return tuple(ref.broker_id for ref in self.isr)
+        return _broker_ids(self.isr)
 
     @classmethod
     def from_object(cls, obj: dict[str, Any]) -> PartitionState:
@@ -718,6 +718,15 @@ def _shared_state(encoded: bytes) -> PartitionState:
     memory, and speeds up comparisons.
     """
     return PartitionState.from_object(orjson.loads(encoded))
+
+
+@lru_cache(maxsize=4_096)
+def _broker_ids(refs: tuple[ReplicaRef, ...]) -> tuple[int, ...]:
+    return tuple(ref.broker_id for ref in refs)
+
+
+# Topic ids are keys of many tables. A lookup with the same instance skips `UUID.__eq__`, which is written in Python.
+_shared_topic_id = lru_cache(maxsize=32_768)(UUID)
 
 
 def _ref(entry: dict[str, int]) -> ReplicaRef:
@@ -843,7 +852,7 @@ class PartitionSet:
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
-            topic_id=UUID(spec["topicId"]),
+            topic_id=_shared_topic_id(spec["topicId"]),
             topic_name=spec["topicName"],
             slice_index=spec["slice"],
             config=dict(spec.get("config") or {}),

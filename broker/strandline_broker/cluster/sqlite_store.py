@@ -412,7 +412,7 @@ class _Worker:
     Up to `batch_size` queued operations run in one transaction, so the write rate is not limited by the fsync rate.
     """
 
-    __slots__ = ("_batch_size", "_engine", "_executor", "_open", "_waiting")
+    __slots__ = ("_batch_size", "_engine", "_executor", "_is_scheduled", "_open", "_waiting")
 
     def __init__(self, open_engine: Callable[[], Engine], name: str, *, batch_size: int) -> None:
         self._open = open_engine
@@ -420,22 +420,27 @@ class _Worker:
         self._engine: Engine | None = None
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)
         self._waiting: deque[tuple[Callable[[Engine], Any], Future[Any]]] = deque()
+        self._is_scheduled = False
 
     def submit(self, operation: Callable[[Engine], T]) -> asyncio.Future[T]:
         """Queue `operation` for the thread. The future raises the operation's error, or Unavailable."""
         done: Future[T] = Future()
+        done.set_running_or_notify_cancel()  # A cancelled future would reject its result and stop the worker.
         self._waiting.append((operation, done))
-        self._executor.submit(self._work)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._executor.submit(self._work)
         return asyncio.wrap_future(done)
 
     def _work(self) -> None:
-        """Run one batch of queued operations, and requeue the rest of it if the write lock would be held too long.
+        # The flag is cleared first, so an operation is either seen by this loop or schedules another call.
+        self._is_scheduled = False
+        while self._waiting:
+            self._run_batch()
 
-        There is one call per operation, so most calls find that an earlier batch has already run their operation.
-        """
+    def _run_batch(self) -> None:
+        """Run one batch of queued operations, and requeue the rest of it if the write lock would be held too long."""
         batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), self._batch_size))]
-        if not batch:
-            return
         outcomes: Sequence[object]
         try:
             if self._engine is None:
@@ -446,7 +451,7 @@ class _Worker:
         except Exception as error:  # noqa: BLE001 - passed to the caller
             outcomes = [error] * len(batch)
         left = batch[len(outcomes) :]
-        self._waiting.extendleft(reversed(left))  # a `_work` call is still queued for each operation
+        self._waiting.extendleft(reversed(left))
         for (_, done), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
                 done.set_exception(outcome)

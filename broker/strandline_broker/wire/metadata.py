@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -215,10 +216,7 @@ def encode_topic(version: int, topic: MetadataTopic) -> bytes:
         if version >= 1:
             parts.append(_FLAG(topic.is_internal))
         parts.append(_count(version, len(topic.partitions)))
-        if flexible:
-            parts += [_encode_partition_flexible(partition) for partition in topic.partitions]
-        else:
-            parts += [_encode_partition_legacy(version, partition) for partition in topic.partitions]
+        parts += [_encode_partition(version, partition) for partition in topic.partitions]
         if version >= 8:
             parts.append(INT32.pack(topic.authorized_operations))
         if flexible:
@@ -237,42 +235,23 @@ def _encode_broker(version: int, broker: MetadataBroker) -> bytes:
     return data + encode_nullable_string(rack) if version >= 1 else data
 
 
-def _encode_partition_flexible(partition: MetadataPartition) -> bytes:
-    error_code, index, leader_id, leader_epoch, replicas, isr, offline = partition
-    counts = len(replicas), len(isr), len(offline)
-    if max(counts) < 0x7F:
-        a, b, c = counts
-        layout = f">hiiiB{a}iB{b}iB{c}iB"
-        return struct.pack(
-            layout,
-            error_code,
-            index,
-            leader_id,
-            leader_epoch,
-            a + 1,
-            *replicas,
-            b + 1,
-            *isr,
-            c + 1,
-            *offline,
-            0,
-        )
-    parts = [_PARTITION_V7(error_code, index, leader_id, leader_epoch)]
-    for nodes in (replicas, isr, offline):
-        parts += (encode_uvarint(len(nodes) + 1), struct.pack(f">{len(nodes)}i", *nodes))
-    parts.append(b"\x00")
-    return b"".join(parts)
-
-
-def _encode_partition_legacy(version: int, partition: MetadataPartition) -> bytes:
+def _encode_partition(version: int, partition: MetadataPartition) -> bytes:
     error_code, index, leader_id, leader_epoch, replicas, isr, offline = partition
     if version >= 7:
-        data = _PARTITION_V7(error_code, index, leader_id, leader_epoch)
+        head = _PARTITION_V7(error_code, index, leader_id, leader_epoch)
     else:
-        data = _PARTITION_V0(error_code, index, leader_id)
-    for nodes in (replicas, isr, offline) if version >= 5 else (replicas, isr):
-        data += struct.pack(f">i{len(nodes)}i", len(nodes), *nodes)
-    return data
+        head = _PARTITION_V0(error_code, index, leader_id)
+    return head + _encode_nodes(version, tuple(replicas), tuple(isr), tuple(offline))
+
+
+@lru_cache(maxsize=4_096)  # most partitions have one of a few replica lists
+def _encode_nodes(
+    version: int, replicas: tuple[int, ...], isr: tuple[int, ...], offline: tuple[int, ...]
+) -> bytes:
+    """Encode the end of a partition: its lists of broker ids and its tagged fields."""
+    lists = (replicas, isr, offline) if version >= 5 else (replicas, isr)
+    data = b"".join(_count(version, len(nodes)) + struct.pack(f">{len(nodes)}i", *nodes) for nodes in lists)
+    return data + b"\x00" if version >= FIRST_FLEXIBLE else data
 
 
 def _count(version: int, count: int) -> bytes:

@@ -21,7 +21,6 @@ from strandline_broker.cluster.model import (
     PRODUCERS_THROTTLED,
     ObjectMeta,
     PartitionState,
-    ReplicaRef,
     Topic,
 )
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
@@ -154,9 +153,9 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
             continue  # This is the usual case.
         minimum = slice_.min_insync_replicas
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            if _is_healthy(state, live) and number not in unopened:
+            in_sync = _count_in_sync(state, live)
+            if state.leader in live and in_sync >= len(state.replicas) and number not in unopened:
                 continue
-            in_sync = len(_in_sync(state, live))
             name = f"{sets.topic_name}-{number}"
             if number in unopened and state.leader in live:
                 counts.unopened.append(name)
@@ -173,11 +172,11 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
 
 
 def _is_healthy(state: PartitionState, live: Live) -> bool:
-    return state.leader in live and len(_in_sync(state, live)) >= len(state.replicas)
+    return state.leader in live and _count_in_sync(state, live) >= len(state.replicas)
 
 
-def _in_sync(state: PartitionState, live: Live) -> list[ReplicaRef]:
-    return [ref for ref in state.isr if ref[0] in live and live[ref[0]].generation == ref[1]]
+def _count_in_sync(state: PartitionState, live: Live) -> int:
+    return len([ref for ref in state.isr if ref[0] in live and live[ref[0]].generation == ref[1]])
 
 
 def partition_problems(counts: Counts) -> list[Problem]:

@@ -24,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -80,29 +81,33 @@ def describe_topic(
     authorized_operations: int,
 ) -> MetadataTopic:
     """Return a topic with its partitions, leaders and replicas. See `offline_replicas` for `stale`."""
-    live = {broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id}
-    reachable = {broker_id for broker_id in live if listener in view.leases[broker_id].listeners}
+    leases = view.leases
+    live = frozenset(broker_id for broker_id in leases if is_live(leases[broker_id]) or broker_id == own_id)
+    reachable = frozenset(broker_id for broker_id in live if listener in leases[broker_id].listeners)
+    partitions = []
+    for index, state in topic.partitions():
+        error, _, *rest = _describe_state(state, live, reachable, stale, version)
+        partitions.append(MetadataPartition._make((error, index, *rest)))
+    name = topic.topic_name
     return MetadataTopic(
-        ErrorCode.NONE,
-        topic.topic_name,
-        topic.topic_id.bytes,
-        is_internal(topic.topic_name),
-        [_partition(index, state, live, reachable, stale, version) for index, state in topic.partitions()],
-        authorized_operations,
+        ErrorCode.NONE, name, topic.topic_id.bytes, is_internal(name), partitions, authorized_operations
     )
 
 
-def _partition(
-    index: int,
+@lru_cache(
+    maxsize=4_096
+)  # after a failover every topic changes, but most partitions have one of a few states
+def _describe_state(
     state: PartitionState,
-    live: set[int],
-    reachable: set[int],
+    live: frozenset[int],
+    reachable: frozenset[int],
     stale: frozenset[int],
     version: int,
 ) -> MetadataPartition:
+    """Describe a partition that has this state, as if it were partition 0."""
     replicas: Sequence[int] = state.replicas
     isr: Sequence[int] = state.isr_ids
-    offline = offline_replicas(state, reachable, stale)
+    offline = tuple(offline_replicas(state, reachable, stale))
     error = ErrorCode.NONE
     leader = state.leader
     if leader not in reachable:
@@ -115,8 +120,8 @@ def _partition(
         shown, shown_isr = [r for r in replicas if r in reachable], [r for r in isr if r in reachable]
         if error is ErrorCode.NONE and (len(shown) < len(replicas) or len(shown_isr) < len(isr)):
             error = ErrorCode.REPLICA_NOT_AVAILABLE
-        replicas, isr = shown, shown_isr
-    return MetadataPartition(error, index, leader, state.leader_epoch, replicas, isr, offline)
+        replicas, isr = tuple(shown), tuple(shown_isr)
+    return MetadataPartition(error, 0, leader, state.leader_epoch, replicas, isr, offline)
 
 
 logger = logging.getLogger(__name__)
