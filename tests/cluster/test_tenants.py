@@ -12,13 +12,14 @@ from tests.harness.in_process import eventually, now, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
 
-from strandline_broker.api.topics import FINALIZER, new_topic_object
+from strandline_broker.api.topics import new_topic_object
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     LEASE,
     NAMESPACE,
     TOPIC,
+    TOPIC_FINALIZER,
     USER,
     AccessRules,
     BrokerLease,
@@ -288,7 +289,7 @@ async def test_a_declared_topic_is_changed_only_in_its_namespace(site):
 
     # A broker that does not know owners would serve DeleteTopics like this.
     obj = new_topic_object("test", "shop.orders", "shop.orders", partitions=2, replicas=1, config={})
-    obj["spec"]["deletionPolicy"], obj["metadata"]["finalizers"] = "Delete", [FINALIZER]
+    obj["spec"]["deletionPolicy"], obj["metadata"]["finalizers"] = "Delete", [TOPIC_FINALIZER]
     await site.store.create(TOPIC, obj)
     site.delete(TOPIC, HOME, "shop.orders")
     await site.settle()

@@ -29,7 +29,6 @@ from typing import NamedTuple, TypeVar
 
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import (
-    FINALIZER,
     NewTopic,
     check_change,
     check_defaults,
@@ -54,6 +53,7 @@ from strandline_broker.cluster.model import (
     NO_LEADER,
     PARTITION_SET,
     TOPIC,
+    TOPIC_FINALIZER,
     AccessRules,
     ClusterState,
     PartitionSet,
@@ -439,9 +439,9 @@ async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) 
         # Without a finalizer the object would vanish before the operator saw its policy.
         finalizers = list(found.meta.finalizers)
         operations: list[Operation] = [{"op": "add", "path": "/spec/deletionPolicy", "value": "Delete"}]
-        if FINALIZER not in finalizers:
+        if TOPIC_FINALIZER not in finalizers:
             operations.append(
-                {"op": "add", "path": "/metadata/finalizers", "value": [*finalizers, FINALIZER]}
+                {"op": "add", "path": "/metadata/finalizers", "value": [*finalizers, TOPIC_FINALIZER]}
             )
         tests = [("/metadata/finalizers", finalizers or None)]
         await broker.store.patch_if(TOPIC, found.name, uid=found.uid, tests=tests, operations=operations)
@@ -483,7 +483,7 @@ def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[st
         replicas=overridden or max(len(transitions.target_of(state)) for state in states),
         # Omit inherited values, so that they keep following the cluster's defaults.
         config={name: text for name, text in topic.config.items() if inherited.get(name) != text},
-        finalizers=(FINALIZER,),
+        finalizers=(TOPIC_FINALIZER,),
     )
 
 

@@ -34,7 +34,6 @@ from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.leaving import placement_obstacle
 from strandline_broker.cluster.model import (
     CREATED_BY_KAFKA_ADMIN,
-    GROUP,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
     MALFORMED,
@@ -54,7 +53,6 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 
 # Keeps a deleted Topic object until the operator has applied its deletion policy.
-FINALIZER = f"{GROUP}/topic"
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000
 """The same limit as in the Topic schema."""
@@ -292,7 +290,7 @@ async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topi
         for topic in map(read_topic, objects)
         if topic is not None and (topic.cluster, topic.topic_name) == (cluster, topic_name)
     ]
-    return min(found, key=lambda topic: (topic.meta.creation_timestamp, topic.uid), default=None)
+    return min(found, key=lambda topic: topic.precedence, default=None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,6 +108,7 @@ ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
 ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
 ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
+TOPIC_FINALIZER: Final = f"{GROUP}/topic"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 
 FORMAT_VERSION: Final = 5
@@ -514,6 +515,14 @@ class Topic(DeclaredObject):
     def address(self) -> str:
         """The name, preceded by `<namespace>/` if the Topic is outside its Cluster's namespace."""
         return f"{self.meta.namespace}/{self.name}" if self.is_foreign else self.name
+
+    @property
+    def precedence(self) -> tuple[str, bool, str]:
+        """The sort key among the Topics of one topic name. The lowest manages the topic.
+
+        Creation times have whole seconds. Within a second, the Topic that already manages the topic has the finalizer.
+        """
+        return self.meta.creation_timestamp, TOPIC_FINALIZER not in self.meta.finalizers, self.uid
 
     @property
     def is_generated(self) -> bool:

@@ -18,7 +18,15 @@ from uuid import UUID
 
 from strandline_broker.cluster import cluster_settings
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Rebalance, Topic
+from strandline_broker.cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    TOPIC,
+    TOPIC_FINALIZER,
+    ClusterState,
+    Rebalance,
+    Topic,
+)
 from strandline_broker.cluster.tenancy import Usage
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import restore, tenants
@@ -42,7 +50,7 @@ from strandline_operator.controller.status import (
 )
 from strandline_operator.controller.topics import Outcome, decide_purges, decide_topic
 from strandline_operator.controller.work_queue import Key
-from strandline_operator.controller.world import ANNOTATION_PAUSED, FINALIZER, TopicSets, World, is_paused
+from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World, is_paused
 
 logger = logging.getLogger(__name__)
 
@@ -202,7 +210,7 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
     if topic.deleting:
         # A status write would only delay the deletion. Other finalizers may hold the object indefinitely.
-        return topic.is_foreign and FINALIZER not in topic.meta.finalizers
+        return topic.is_foreign and TOPIC_FINALIZER not in topic.meta.finalizers
     is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
     sets = world.live_sets(topic.topic_name) if is_owner else None
     if sets is not None and outcome.factor is not None and not outcome.actions:

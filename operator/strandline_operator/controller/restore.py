@@ -10,7 +10,14 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, Topic
+from strandline_broker.cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    TOPIC_FINALIZER,
+    Cluster,
+    ClusterState,
+    Topic,
+)
 from strandline_broker.cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
@@ -20,7 +27,7 @@ from strandline_broker.cluster.restore_status import (
 )
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.conditions import Finding, Problem, Reason
-from strandline_operator.controller.world import FINALIZER, World
+from strandline_operator.controller.world import World
 
 RESTORED: Final = "Restored"
 TOPIC_WAITS: Final = Problem(
@@ -70,7 +77,7 @@ def holds(world: World, topic: Topic) -> bool:
     if topic.config.get("remote.storage.enable", "").lower() != "false" or not is_restored(world.state):
         return False
     sets = world.live_sets(topic.topic_name)
-    if sets is None or not sets.head.tierable or FINALIZER in topic.meta.finalizers:
+    if sets is None or not sets.head.tierable or TOPIC_FINALIZER in topic.meta.finalizers:
         return False
     return any(state.recovering for part in sets.slices for state, _ in part.groups)
 

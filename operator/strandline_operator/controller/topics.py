@@ -30,6 +30,7 @@ from strandline_broker.cluster.model import (
     MAX_PURGED_IDS,
     PARTITION_SET,
     TOPIC,
+    TOPIC_FINALIZER,
     ClusterState,
     Topic,
     derive_topic_id,
@@ -46,7 +47,6 @@ from strandline_operator.controller.world import (
     ANNOTATION_GRACE_PERIOD,
     ANNOTATION_UNDELETE,
     DEFAULT_GRACE_PERIOD_MS,
-    FINALIZER,
     TopicSets,
     World,
     is_paused,
@@ -142,7 +142,7 @@ def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | No
 
     Both are one write, so a Topic with the finalizer has adopted its topic, and a setting that it omits later is unset.
     """
-    is_new = FINALIZER not in topic.meta.finalizers
+    is_new = TOPIC_FINALIZER not in topic.meta.finalizers
     patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
     existing = undelete_target(world, topic) if served is None else served if is_new else None
     if existing is not None:
@@ -418,7 +418,7 @@ def _waiting_for_brokers(world: World) -> Problem:
 
 def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[Action]:
     """Apply the deletion policy, then remove the finalizer. Each step follows from the stored state."""
-    if FINALIZER not in topic.meta.finalizers:
+    if TOPIC_FINALIZER not in topic.meta.finalizers:
         return
     sets = world.live_sets(topic.topic_name)
     if world.cluster is None:
@@ -440,7 +440,7 @@ def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[A
 
 def release_only(topic: Topic) -> Iterator[Action]:
     """Remove the finalizer without applying the deletion policy."""
-    if FINALIZER in topic.meta.finalizers:
+    if TOPIC_FINALIZER in topic.meta.finalizers:
         yield _release(topic, None)
 
 
@@ -475,13 +475,13 @@ def add_finalizer(topic: Topic) -> Patch:
         topic.name,
         topic.uid,
         (("/metadata/finalizers", current or None), ("/metadata/deletionTimestamp", None)),
-        ({"op": "add", "path": "/metadata/finalizers", "value": [*current, FINALIZER]},),
+        ({"op": "add", "path": "/metadata/finalizers", "value": [*current, TOPIC_FINALIZER]},),
     )
 
 
 def _release(topic: Topic, notice: Notice | None) -> Patch:
     current = list(topic.meta.finalizers)
-    remaining = [name for name in current if name != FINALIZER]
+    remaining = [name for name in current if name != TOPIC_FINALIZER]
     return Patch(
         TOPIC,
         topic.name,

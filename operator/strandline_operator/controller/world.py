@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from strandline_operator.controller.conditions import Problem
     from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
 
-FINALIZER = "strandline.io/topic"
 ANNOTATION_UNDELETE = "strandline.io/undelete"
 ANNOTATION_PAUSED = "strandline.io/paused"
 # Copied from the Topic when its deletion starts, because the Topic is gone during the grace period.
@@ -156,7 +155,7 @@ class Inventory:
             others = [one for one in self.topics_named.get(name, ()) if one is not former]
             if topic is not None and topic.topic_name == name:
                 others.append(topic)
-            others.sort(key=lambda one: (one.meta.creation_timestamp, one.uid))
+            others.sort(key=lambda one: one.precedence)
             _put_or_drop(self.topics_named, name, tuple(others))
             self.changed.add(name)
 

@@ -25,6 +25,7 @@ from strandline_broker.cluster.model import (
     PARTITION_SET,
     REBALANCE,
     TOPIC,
+    TOPIC_FINALIZER,
     BrokerIdentity,
     BrokerLease,
     Cluster,
@@ -46,7 +47,7 @@ from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.status import POSITIVE
 from strandline_operator.controller.topic_sizes import TopicBytes
-from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets, read_grace_period_ms
+from strandline_operator.controller.world import Inventory, World, group_sets, read_grace_period_ms
 
 MAX_STEPS = 30
 
@@ -473,7 +474,7 @@ class Trace:
                     self.output.append(f"  {len(part.partitions)} partitions")
         if "topics" in names:
             for obj in (await self.store.list(TOPIC))[0]:
-                finalizer = " finalizer" if FINALIZER in obj["metadata"].get("finalizers", ()) else ""
+                finalizer = " finalizer" if TOPIC_FINALIZER in obj["metadata"].get("finalizers", ()) else ""
                 self.output.append(f"topic {obj['metadata']['name']}{finalizer}")
         if "purged" in names:
             for obj in (await self.store.list(CLUSTER_STATE))[0]:

@@ -15,6 +15,7 @@ from strandline_broker.cluster import placement
 from strandline_broker.cluster.model import (
     CLUSTER,
     TOPIC,
+    TOPIC_FINALIZER,
     BrokerIdentity,
     Cluster,
     ClusterState,
@@ -25,7 +26,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.topic_sizes import TopicBytes
-from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets
+from strandline_operator.controller.world import Inventory, World, group_sets
 
 BROKERS = tuple(BrokerIdentity(number, f"i{number}", 5) for number in range(3))
 
@@ -34,7 +35,7 @@ def world(partitions: int) -> World:
     topic = new_object(
         TOPIC, "orders", {"clusterRef": {"name": "demo"}, "partitions": partitions, "replicas": 3}
     )
-    topic["metadata"] |= {"uid": "t", "finalizers": [FINALIZER]}
+    topic["metadata"] |= {"uid": "t", "finalizers": [TOPIC_FINALIZER]}
     cluster = new_object(CLUSTER, "demo", {"replicas": 3})
     cluster["metadata"]["uid"] = "c"
     slice_ = new_partition_set(
