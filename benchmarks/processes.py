@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -120,3 +121,14 @@ def memory(pids: list[int]) -> Memory:
             elif line.startswith("Pss:"):
                 pss += int(line.split()[1]) * 1024
     return Memory(rss, pss)
+
+
+def compiler_cpu_s(pid: int) -> float:
+    """Return the CPU time of the live JIT compiler threads of a JVM. It is zero for any other process."""
+    total_ticks = 0
+    for thread in (_PROC / str(pid) / "task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has exited
+            name, _, rest = (thread / "stat").read_text().rpartition(") ")
+            if "CompilerThre" in name:  # Linux cuts "C2 CompilerThread0" to 15 characters
+                total_ticks += sum(map(int, rest.split()[11:13]))
+    return total_ticks / _TICKS_PER_S

@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import itertools
+import time
 from typing import NamedTuple
 
-from benchmarks import cpu, share_load, topics
+from benchmarks import cpu, processes, share_load, topics
 from benchmarks.clusters import BROKERS, Cluster
-from benchmarks.experiment import KAFKA, REPLICATED, Experiment, Row, System, Values, Workspace, prefixed
+from benchmarks.experiment import (
+    KAFKA,
+    REPLICATED,
+    Experiment,
+    Row,
+    System,
+    Values,
+    Workspace,
+    medians,
+    prefixed,
+)
 
 _MEMBERS = 2 * BROKERS
 _HEARTBEAT_MS = "500"
 """Members learn their assignment from a heartbeat, so the default would add 5 s to every round."""
-_SURPLUS = 1.5
+_JVM_WARM_UP_S = 20
+_COUNTED_ROUNDS = 3
+_SURPLUS = 2
 """Partitions hold more than a round consumes, so that no member waits at the end of one."""
 
 
@@ -22,7 +35,7 @@ class _Load(NamedTuple):
     fetches_per_member: int
 
 
-_LOADS = (_Load("small", 10, 500), _Load("large", 500, 200))
+_LOADS = (_Load("small", 10, 150), _Load("large", 500, 100))
 
 
 def measure(system: System, workspace: Workspace) -> Values:
@@ -34,9 +47,14 @@ def measure(system: System, workspace: Workspace) -> Values:
     with workspace.three_brokers(system, config) as cluster:
         for load in _LOADS:
             topics.create(cluster, load.topic, BROKERS)
-            batches = int(_SURPLUS * workspace.scaled(load.fetches_per_member) * _MEMBERS / BROKERS)
+            batches = _SURPLUS * workspace.scaled(load.fetches_per_member) * _MEMBERS // BROKERS
             share_load.fill(cluster.bootstrap, load.topic, BROKERS, batches, load.batch_records)
-        return workspace.medians(system, lambda: _round(cluster, workspace, next(rounds)))
+        warm_until = time.monotonic() + (workspace.scaled(_JVM_WARM_UP_S) if system.is_kafka else 0)
+        _round(cluster, workspace, next(rounds))
+        while time.monotonic() < warm_until:
+            _round(cluster, workspace, next(rounds))
+        counted = workspace.scaled(_COUNTED_ROUNDS)
+        return medians([_round(cluster, workspace, next(rounds)) for _ in range(counted)])
 
 
 def _round(cluster: Cluster, workspace: Workspace, number: int) -> Values:
@@ -48,16 +66,28 @@ def _round(cluster: Cluster, workspace: Workspace, number: int) -> Values:
             share_load.joined_members(cluster.bootstrap, group, topic, _MEMBERS, batch_records) as members,
             cpu.of_cluster(cluster) as use,
         ):
+            compiler_before_s = _compiler_cpu_s(cluster)
             records = share_load.consume(members, workspace.scaled(fetches) * batch_records)
-        measured = {"cpu_us": 1e6 * use.total_s / records, "per_s": records / use.elapsed_s}
+            compiler_s = max(0.0, _compiler_cpu_s(cluster) - compiler_before_s)
+        measured = {
+            "cpu_us": 1e6 * (use.total_s - compiler_s) / records,
+            "compiler_us": 1e6 * compiler_s / records,
+            "per_s": records / use.elapsed_s,
+        }
         values |= prefixed(topic, measured)
     return values
+
+
+def _compiler_cpu_s(cluster: Cluster) -> float:
+    pids = (cluster.pid_of(broker) for broker in range(BROKERS))
+    return sum(processes.compiler_cpu_s(pid) for pid in pids if pid is not None)
 
 
 def _rows(load: _Load) -> tuple[Row, ...]:
     title = f"{load.batch_records} records per fetch"
     return (
         Row(f"{load.topic}_cpu_us", f"{title}: CPU of all brokers", "µs/record"),
+        Row(f"{load.topic}_compiler_us", f"{title}: JIT compilation, not counted", "µs/record"),
         Row(f"{load.topic}_per_s", f"{title}: rate", "records/s"),
     )
 
@@ -68,7 +98,9 @@ EXPERIMENT = Experiment(
     method=(
         f"{_MEMBERS} share consumers of librdkafka read a backlog of {share_load.RECORD_BYTES}-byte records from "
         f"{BROKERS} partitions with three replicas. Each fetch acquires one batch and accepts the previous one, and the "
-        "brokers replicate that acknowledgement in `__share_group_state`. Joining the group is not measured."
+        "brokers replicate that acknowledgement in `__share_group_state`. Joining the group is not measured. "
+        f"Kafka warms up for {_JVM_WARM_UP_S} s, and the CPU time of its compiler threads is listed separately. While that "
+        "time is high, the JVM is not fully warm, and Kafka's cost in a long run is lower than shown."
     ),
     rows=tuple(row for load in reversed(_LOADS) for row in _rows(load)),
     measure=measure,
