@@ -50,16 +50,22 @@ public class ShareWorker {
             report("delivered", record.topic(), record.partition(), record.offset(), record.deliveryCount().orElseThrow());
         }
         Thread.sleep(workMs);
-        renewing = false;
+        List<ConsumerRecord<String, String>> renewals = new ArrayList<>();
         for (var record : records) {
             var type = explicit
                 ? chooseAcknowledgement(record, consumer.acquisitionLockTimeoutMs().orElseThrow()) : AcknowledgeType.ACCEPT;
             report("sent", record.topic(), record.partition(), record.offset(), type.name().toLowerCase());
-            if (explicit) consumer.acknowledge(record, type);
-            renewing |= type == AcknowledgeType.RENEW;
+            if (type == AcknowledgeType.RENEW) renewals.add(record);
+            else if (explicit) consumer.acknowledge(record, type);
         }
         if (explicit) consumer.commitSync(Duration.ofSeconds(30));
-        if (renewing) Thread.sleep(200);  // The next poll returns the renewed records immediately.
+        renewing = !renewals.isEmpty();
+        if (!renewing) return;
+        // Renewals get a commit of their own. If the last broker to respond to a commit got no renewal, the client of
+        // Kafka 4.2.0 overlooks the results of all renewals and never fetches again.
+        renewals.forEach(record -> consumer.acknowledge(record, AcknowledgeType.RENEW));
+        consumer.commitSync(Duration.ofSeconds(30));
+        Thread.sleep(200);  // The next poll returns the renewed records immediately.
     }
 
     public static void main(String[] arguments) throws Exception {
