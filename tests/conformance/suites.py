@@ -94,11 +94,28 @@ CONFLUENT_CONSUMER_PROTOCOL: Final = replace(
     reference=None,
 )
 
+# The suite's OAuth tests are left out, because they need Kafka's validator for unsigned tokens.
+CONFLUENT_SHARE: Final = replace(
+    CONFLUENT,
+    name="confluent-kafka-share",
+    tests=("tests/integration/share_consumer", "tests/integration/share_consumer_sasl"),
+    requirements=(*CONFLUENT.requirements, "googleapis-common-protos"),
+    reference=None,
+)
+
 KCAT: Final = Suite(name="kcat", package="kcat", version="any", kind="kcat")
 
 KAFKAJS: Final = Suite(name="kafkajs", package="kafkajs", version="2.2.4", kind="kafkajs")
 
 SUITES: Final = {
     suite.name: suite
-    for suite in (KAFKA_PYTHON, CONFLUENT, CONFLUENT_CONSUMER_PROTOCOL, AIOKAFKA, KCAT, KAFKAJS)
+    for suite in (
+        KAFKA_PYTHON,
+        CONFLUENT,
+        CONFLUENT_CONSUMER_PROTOCOL,
+        CONFLUENT_SHARE,
+        AIOKAFKA,
+        KCAT,
+        KAFKAJS,
+    )
 }

@@ -23,6 +23,12 @@ class KafkaCluster:
     def __init__(self, **conf: Any) -> None:
         # Kafka 4.1 and newer set this for the whole cluster at its first start; the suite counts on it.
         self._settings = {"min.insync.replicas": "1", **WITH_RULES}
+        # The suite's other broker settings only let Kafka run on one node.
+        self._settings |= {
+            name: value
+            for name, _, value in (setting.partition("=") for setting in conf.get("broker_conf", ()))
+            if name.startswith("group.share.")
+        }
         self._mechanism = conf.get("sasl_mechanism", "")
         self._users = dict(pair.split("=", 1) for pair in conf.get("sasl_users", "").split(",") if pair)
         self._port = 0
