@@ -72,6 +72,11 @@ class SimClient:
         self._channels[address] = opened
         return opened
 
+    def disconnect(self, broker: int) -> None:
+        """Close the connection to a known broker, if there is one."""
+        if (channel := self._channels.get(self._brokers[broker])) is not None:
+            channel.close()
+
     def frame(self, build: Build) -> bytes:
         """Return a request frame with a new correlation id."""
         self._correlation_id += 1

@@ -381,6 +381,7 @@ class Worker:
         if response.error_code:
             self._expect(response.error_code, _SESSION_LOST, "a share session")
             self._drop(connection)
+            client.disconnect(connection.broker)  # a denied request does not end the session
             return response
         connection.session.open_at = sent_at
         rows = share_client.rows(response)
