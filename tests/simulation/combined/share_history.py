@@ -48,11 +48,13 @@ class Delivery:
     ack_type: int | None = None
     ack_sent_at: float = math.inf
     confirmed_at: float = math.inf
+    is_ack_rejected: bool = False
+    """Whether the leader responded that it did not apply the acknowledgement."""
 
     @property
     def is_finished(self) -> bool:
-        """Whether the member accepted or rejected the record, with or without a confirmation."""
-        return self.ack_type in (ACCEPT, REJECT)
+        """Whether the member accepted or rejected the record, and the leader may have applied that."""
+        return self.ack_type in (ACCEPT, REJECT) and not self.is_ack_rejected
 
     @property
     def locked_until(self) -> float:

@@ -372,7 +372,7 @@ class Worker:
         decisions = {partition: found for partition, found in decisions.items() if found}
         for delivery, kind in (pair for found in decisions.values() for pair in found):
             if kind != RENEW:
-                delivery.ack_type, delivery.ack_sent_at = kind, sent_at
+                delivery.ack_type, delivery.ack_sent_at, delivery.is_ack_rejected = kind, sent_at, False
         try:
             response = await request({partition: _batches(found) for partition, found in decisions.items()})
         except ChannelClosed:
@@ -382,6 +382,8 @@ class Worker:
             self._expect(response.error_code, _SESSION_LOST, "a share session")
             self._drop(connection)
             client.disconnect(connection.broker)  # a denied request does not end the session
+            for delivery, _ in (pair for found in decisions.values() for pair in found):
+                delivery.is_ack_rejected = True
             return response
         connection.session.open_at = sent_at
         rows = share_client.rows(response)
@@ -392,6 +394,8 @@ class Worker:
                 f"{client.name} acknowledges {found[0][0].log} {_batches(found)}: {ErrorCode(error).name}"
             )
             client.journal.count("late share acknowledgements", error == ErrorCode.INVALID_RECORD_STATE)
+            for delivery, _ in found:
+                delivery.is_ack_rejected = error == ErrorCode.INVALID_RECORD_STATE or error in _DENIED
             for delivery, kind in () if error else found:
                 delivery.confirm(kind, sent_at, client.loop.time())
                 if kind != GAP:
