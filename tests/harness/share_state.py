@@ -59,9 +59,9 @@ class MemoryShareState:
             raise body["error"]
         return result_of(operation, body["stored"])
 
-    def initialize(self, key, state_epoch, start_offset):
+    def initialize(self, key, state_epoch, start_offset, record_epoch=UNSET):
         return self._start(
-            Operation(INITIALIZE, key, state=ShareState(state_epoch, start_offset, UNSET, UNSET, ()))
+            Operation(INITIALIZE, key, state=ShareState(state_epoch, start_offset, record_epoch, UNSET, ()))
         )
 
     def read(self, key, leader_epoch):

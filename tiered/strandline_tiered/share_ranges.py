@@ -1,4 +1,4 @@
-"""The delivery state of the records after a share group's start offset, as the metadata of that offset in a snapshot."""
+"""The metadata of a share group's start offset in a snapshot: the delivery state of later records, and leader epochs."""
 
 from __future__ import annotations
 
@@ -12,28 +12,37 @@ Range: TypeAlias = tuple[int, int, int, int]
 """The first offset, the last offset, Kafka's number of the delivery state, and the delivery count."""
 
 _RANGE = re.compile(r"([0-9]{1,18})-([0-9]{1,18}):([024]):([0-9]{1,5})")
+_EPOCH = re.compile(r"([0-9]{1,10})@([0-9]{1,18})")
 
 
-def encode_ranges(ranges: Iterable[Range]) -> str:
-    """Return the metadata for these ranges, which is empty if there are none."""
-    return " ".join([f"{first}-{last}:{state:d}:{count}" for first, last, state, count in ranges])
+def encode_ranges(ranges: Iterable[Range], epochs: Iterable[tuple[int, int]] = ()) -> str:
+    """Return the metadata for these ranges, and for these leader epochs with their first offsets."""
+    words = [f"{first}-{last}:{state:d}:{count}" for first, last, state, count in ranges]
+    return " ".join(words + [f"{epoch}@{start}" for epoch, start in epochs])
 
 
-def decode_ranges(metadata: str) -> list[Range]:
-    """Return the ranges in an offset's metadata. Raises FormatError."""
-    ranges = []
+def decode_ranges(metadata: str) -> tuple[list[Range], list[tuple[int, int]]]:
+    """Return the ranges and the leader epochs in an offset's metadata. Raises FormatError."""
+    ranges, epochs = [], []
     for text in metadata.split():
-        match = _RANGE.fullmatch(text)
-        if match is None:
-            raise FormatError(f"SLGO: {text[:60]!r} is not a range of a share partition")
-        ranges.append((int(match[1]), int(match[2]), int(match[3]), int(match[4])))
-    return ranges
+        if match := _RANGE.fullmatch(text):
+            ranges.append((int(match[1]), int(match[2]), int(match[3]), int(match[4])))
+        elif match := _EPOCH.fullmatch(text):
+            epochs.append((int(match[1]), int(match[2])))
+        else:
+            raise FormatError(f"SLGO: {text[:60]!r} is neither a range nor an epoch of a share partition")
+    return ranges, epochs
 
 
 def cut_ranges(metadata: str, end_offset: int) -> str:
-    """Return the metadata without the offsets from `end_offset` on. Raises FormatError."""
-    return encode_ranges(
+    """Return the metadata without the ranges from `end_offset` on. Raises FormatError.
+
+    All epochs stay, because the partition's leader compares them with its log.
+    """
+    ranges, epochs = decode_ranges(metadata)
+    kept = [
         (first, min(last, end_offset - 1), state, count)
-        for first, last, state, count in decode_ranges(metadata)
+        for first, last, state, count in ranges
         if first < end_offset
-    )
+    ]
+    return encode_ranges(kept, epochs)

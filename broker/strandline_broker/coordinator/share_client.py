@@ -101,9 +101,11 @@ class ShareStateClient:
         self._links: dict[int, _Link] = {}
         self._closed = False
 
-    def initialize(self, key: SharePartitionKey, state_epoch: int, start_offset: int) -> asyncio.Future[None]:
+    def initialize(
+        self, key: SharePartitionKey, state_epoch: int, start_offset: int, record_epoch: int = UNSET
+    ) -> asyncio.Future[None]:
         """See `ShareStateStore`."""
-        state = ShareState(state_epoch, start_offset, UNSET, UNSET, ())
+        state = ShareState(state_epoch, start_offset, record_epoch, UNSET, ())
         return self._start(Operation(INITIALIZE, key, state=state, order=self._next_order(key)))
 
     def read(self, key: SharePartitionKey, leader_epoch: int) -> asyncio.Future[ShareState]:

@@ -135,11 +135,22 @@ class ShareLifecycle:
 
     # -- requests of administrators ------------------------------------------------------------------------------------
 
-    async def reset_offsets(self, group_id: str, start_offsets: Mapping[TopicIdPartition, int]) -> Outcomes:
-        """Set the start offsets of an empty group. The result omits topics that were just deleted. Raises KafkaError."""
-        return await self._change(
-            group_id, partial(lifecycle.begin_reset, group_id, start_offsets), start_offsets
-        )
+    async def reset_offsets(
+        self,
+        group_id: str,
+        start_offsets: Mapping[TopicIdPartition, int],
+        leader_epochs: Mapping[TopicIdPartition, int],
+    ) -> Outcomes:
+        """Set the start offsets of an empty group. The result omits topics that were just deleted. Raises KafkaError.
+
+        `leader_epochs` are those of the partitions when the request arrived.
+        """
+
+        def begin(groups: GroupRegistry, out: Outbox) -> StateChange:
+            change = lifecycle.begin_reset(group_id, start_offsets, groups, out)
+            return change._replace(leader_epochs=leader_epochs)
+
+        return await self._change(group_id, begin, start_offsets)
 
     async def delete_offsets(self, group_id: str, topic_ids: Collection[bytes] | None) -> Outcomes:
         """Delete an empty group's state for some topics, or all. The result omits stateless topics. Raises KafkaError."""
@@ -313,7 +324,8 @@ class ShareLifecycle:
         if start_offset == UNSET and partition in change.added and await self._store.summarize(key) is None:
             self._check_coordinator(change.group)
             start_offset = 0
-        await self._store.initialize(key, change.state_epoch, start_offset)
+        leader_epoch = change.leader_epochs.get(partition, UNSET)
+        await self._store.initialize(key, change.state_epoch, start_offset, leader_epoch)
 
 
 def first_error(errors: Collection[ErrorCode]) -> ErrorCode:

@@ -1,6 +1,6 @@
 """Recovers share groups from the bucket's snapshots of `__share_group_state` (design section 7.1).
 
-A snapshot has the format of group offsets. It holds each share partition's start offset, record epoch and batches, under
+A snapshot has the format of group offsets. It holds each share partition's start offset, leader epochs and batches, under
 the topic id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's
 snapshot. The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
 """
@@ -11,6 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_broker.share.lineage import with_epochs
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
 from strandline_tiered.share_ranges import decode_ranges
 
@@ -29,13 +30,14 @@ _KEEP_S: Final = 30.0
 
 
 def saved_states(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, ShareState]]:
-    """Yield the start offset, record epoch and batches of each share partition in a snapshot. Raises FormatError."""
+    """Yield the start offset, epochs and batches of each share partition in a snapshot. Raises FormatError."""
     for key, saved in _entries(snapshot):
+        ranges, epochs = decode_ranges(saved.metadata)
         batches = [
-            StateBatch(first, last, DeliveryState(state), count)
-            for first, last, state, count in decode_ranges(saved.metadata)
+            StateBatch(first, last, DeliveryState(state), count) for first, last, state, count in ranges
         ]
-        yield key, ShareState(UNSET, saved.offset, saved.leader_epoch, UNSET, batches)
+        state = ShareState(UNSET, saved.offset, saved.leader_epoch, UNSET, batches)
+        yield key, with_epochs(state, epochs) if epochs else state
 
 
 def _entries(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, CommittedOffset]]:

@@ -869,8 +869,8 @@ class ReplicaManager:
     async def revive(self, partition: Partition, now_ms: int) -> bool:
         """Truncate a failed log to its synced end and return its partition to service.
 
-        Followers may have copied the truncated records, so a leader with followers steps down (`IsrKeeper`). The replicas
-        then compare their logs in the next epoch.
+        A leader steps down (`IsrKeeper`) if followers or consumers may have the truncated records. They then detect the
+        truncation in the next epoch.
 
         Returns False if other brokers rely on the truncated records. The log then stays out of service until the broker
         restarts with a new log generation.

@@ -385,9 +385,13 @@ class Partition:
     def suspend_for_recovery(self) -> None:
         """Give up the current role before the failed log is truncated to its synced end.
 
-        Followers may have copied what is truncated, so a leader with followers steps down.
+        A leader steps down if followers may have copied what is truncated, or if consumers may have read it. Only a new
+        epoch tells them that other records have taken the offsets.
         """
-        if self.leadership is not None and len(self.leadership.state.replicas) > 1:
+        leadership = self.leadership
+        if leadership is not None and (
+            len(leadership.state.replicas) > 1 or self.high_watermark > self.log.synced_end
+        ):
             self.step_down()
         else:
             self.resign(-1, self.leader_epoch)

@@ -30,7 +30,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.share.state import DeliveryState, ShareState, StateBatch
+from strandline_broker.share.lineage import with_epochs
+from strandline_broker.share.state import DeliveryState, EpochStart, ShareState, StateBatch
 
 if TYPE_CHECKING:
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
@@ -48,8 +49,8 @@ _EQUAL_BYTES: Final = re.compile(rb"(.)\1*", re.DOTALL)
 _END: Final = attrgetter("end")
 _MAX_INT32: Final = (1 << 31) - 1
 
-EpochLookup = Callable[[int], tuple[int, int]]
-"""Returns the leader epoch of the record at an offset, and the first offset of that epoch."""
+EpochLookup = Callable[[int], Sequence[EpochStart]]
+"""Returns the last leader epochs of the records below an offset, as `lineage.epochs_below` does."""
 
 
 class AcknowledgeType(IntEnum):
@@ -245,6 +246,8 @@ class SharePartition:
                 if entry.state is _AVAILABLE:
                     (skipped,) = self._cut(max(first, entry.first), min(end, entry.end))
                     self._change(skipped, _ARCHIVED)
+                    if not skipped.delivery_count:
+                        self._in_flight -= skipped.end - skipped.first
         if end > self.end_offset:
             self._change(self._append(end, _AVAILABLE, 0), _ARCHIVED)
 
@@ -324,7 +327,7 @@ class SharePartition:
 
     # -- storing -------------------------------------------------------------------------------------------------------
 
-    def begin_update(self, epoch_at: EpochLookup) -> ShareState:
+    def begin_update(self, epochs_below: EpochLookup) -> ShareState:
         """Return an update with all pending changes."""
         self._next_version += 1
         start_offset, complete_count = self._done_until(), 0
@@ -337,10 +340,11 @@ class SharePartition:
                 if batches and batches[-1][1:] == (first - 1, state, count):
                     first = batches.pop().first_offset
                 batches.append(StateBatch(first, entry.end - 1, state, count))
-        epoch, epoch_start = epoch_at(self._described_end - 1)
+        epochs = epochs_below(self._described_end)
+        epoch, epoch_start = epochs[-1]
         return ShareState(
             self._state_epoch, start_offset, epoch, min(complete_count, _MAX_INT32), batches, self._generation,
-            epoch_start,
+            epoch_start, epochs[:-1],
         )  # fmt: skip
 
     def commit_update(self, update: ShareState) -> None:
@@ -443,7 +447,7 @@ def described_end(state: ShareState) -> int:
     return state.batches[-1].last_offset + 1 if state.batches else state.start_offset
 
 
-def truncated(state: ShareState, end: int, epoch_at: EpochLookup) -> ShareState:
+def truncated(state: ShareState, end: int, epochs_below: EpochLookup) -> ShareState:
     """Return a stored state without the offsets from `end` on."""
     batches = [
         batch._replace(last_offset=min(batch.last_offset, end - 1))
@@ -451,10 +455,9 @@ def truncated(state: ShareState, end: int, epoch_at: EpochLookup) -> ShareState:
         if batch.first_offset < end
     ]
     complete_count = sum(last - first + 1 for first, last, kind, _ in batches if kind >= _ACKNOWLEDGED)
-    kept = state._replace(start_offset=min(state.start_offset, end), batches=batches)
-    epoch, epoch_start = epoch_at(described_end(kept) - 1)
-    return kept._replace(
-        record_epoch=epoch,
-        record_epoch_start=epoch_start,
+    kept = state._replace(
+        start_offset=min(state.start_offset, end),
         delivery_complete_count=min(complete_count, _MAX_INT32),
+        batches=batches,
     )
+    return with_epochs(kept, epochs_below(described_end(kept)))

@@ -17,6 +17,9 @@ from uuid import UUID
 UNSET: Final = -1
 """An offset, epoch or count that is not known. The leader resolves an unset start offset with `share.auto.offset.reset`."""
 
+EpochStart = tuple[int, int]
+"""A leader epoch and its first offset."""
+
 
 class SharePartitionKey(NamedTuple):
     """The identity of a share partition."""
@@ -51,9 +54,9 @@ class ShareState(NamedTuple):
     them is available with a delivery count of 0. `delivery_complete_count` counts the acknowledged and archived offsets
     from `start_offset` on. `state_epoch` rises whenever the group coordinator initializes the state again.
 
-    `record_epoch` is the leader epoch of the highest record that the state describes, or UNSET. A new leader uses it to
-    detect that this record was truncated, even if a new record has taken its offset. `record_epoch_start` is the first
-    offset of that epoch, or UNSET. A log that lacks the whole epoch has other records from that offset on.
+    `record_epoch` is the leader epoch of the highest record that the state describes, `record_epoch_start` is the first
+    offset of that epoch, and `earlier_epochs` are the epochs before it. A new leader uses them to detect a truncation
+    (`lineage`). If the start is UNSET, `record_epoch` is only an upper limit, or is UNSET too.
 
     `generation` is a random number that changes whenever progress is discarded. An update repeats the generation that its
     leader read, because the state epochs of a recreated or restored group start again.
@@ -66,6 +69,14 @@ class ShareState(NamedTuple):
     batches: Sequence[StateBatch]
     generation: int = UNSET
     record_epoch_start: int = UNSET
+    earlier_epochs: Sequence[EpochStart] = ()
+
+    @property
+    def epochs(self) -> tuple[EpochStart, ...]:
+        """The last epochs of the described records. Empty if their start offsets are unknown."""
+        if self.record_epoch_start == UNSET:
+            return ()
+        return (*self.earlier_epochs, (self.record_epoch, self.record_epoch_start))
 
 
 class ShareSummary(NamedTuple):
@@ -87,8 +98,13 @@ class ShareStateStore(Protocol):
     COORDINATOR_NOT_AVAILABLE the outcome of a change is unknown, and it may still take effect later.
     """
 
-    def initialize(self, key: SharePartitionKey, state_epoch: int, start_offset: int) -> Awaitable[None]:
+    def initialize(
+        self, key: SharePartitionKey, state_epoch: int, start_offset: int, record_epoch: int = UNSET
+    ) -> Awaitable[None]:
         """Replace the state with an empty one. With an UNSET `start_offset`, existing progress is kept.
+
+        `record_epoch` is the partition's current leader epoch. Records of later epochs are delivered even if a truncation
+        gives them offsets below `start_offset`.
 
         Raises FENCED_STATE_EPOCH if a later call has overtaken this one, and UNKNOWN_TOPIC_OR_PARTITION for a purged topic.
         """

@@ -318,7 +318,7 @@ def _start_offsets(states: Mapping[SharePartitionKey, Stored]) -> Iterator[_Topi
     for number, ((group, topic_id, index), stored) in enumerate(states.items()):
         state = stored.state
         if state.start_offset >= 0:
-            ranges = encode_ranges(state.batches)
+            ranges = encode_ranges(state.batches, state.epochs)
             offset = CommittedOffset(state.start_offset, state.record_epoch, ranges, -1, topic_id=topic_id)
             groups.setdefault(group, {}).setdefault(topic_id, {})[index] = offset
         if state.batches or not number % _PAUSE_EVERY:

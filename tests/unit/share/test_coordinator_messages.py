@@ -23,9 +23,14 @@ from strandline_broker.wire import cold
 KEYS = [
     SharePartitionKey("gü", UUID(int=topic), index) for topic, index in ((1, 0), (1, 300), (2, 1), (1, 2))
 ]
-STATE = ShareState(3, 1 << 40, 5, 2, (StateBatch(7, 8, DeliveryState.ARCHIVED, 4),), 1 << 62)
+STATE = ShareState(
+    3, 1 << 40, 5, 2, (StateBatch(7, 8, DeliveryState.ARCHIVED, 4),), 1 << 62, 6, ((1, 0), (4, 3))
+)
 FIELDS = {
-    INITIALIZE: {"state": NO_STATE._replace(state_epoch=3, start_offset=9), "order": Order(1, 1 << 40, 3)},
+    INITIALIZE: {
+        "state": NO_STATE._replace(state_epoch=3, start_offset=9, record_epoch=2),
+        "order": Order(1, 1 << 40, 3),
+    },
     READ: {"leader_epoch": 6},
     WRITE: {"leader_epoch": 6, "state": STATE._replace(delivery_complete_count=UNSET), "replace": True},
     DELETE: {"order": Order(1, 2, 3)},

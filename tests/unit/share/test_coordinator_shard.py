@@ -189,7 +189,11 @@ def test_a_failed_append_is_undone_unless_a_later_response_depends_on_it(driver)
 
 
 def test_the_compacted_log_replays_to_the_same_state(driver):
-    driver.run(driver.update((12, 13, ARCHIVED, 5), (15, 15, AVAILABLE, 1), record_epoch=3, epoch=4))
+    driver.run(
+        driver.update(
+            (12, 13, ARCHIVED, 5), (15, 15, AVAILABLE, 1), record_epoch=3, earlier_epochs=((1, 5),), epoch=4
+        )
+    )
     driver.run(initialize(1, 0, key=OTHER))
     driver.run(Operation(DELETE, OTHER))
     for log in (driver.log, dict(driver.log).items()):

@@ -57,7 +57,7 @@ def load(start=0, batches=(), limit=LIMIT, window=WINDOW):
 
 
 def commit(partition):
-    update = partition.begin_update(lambda offset: (0, 0))
+    update = partition.begin_update(lambda end: [(0, 0)])
     partition.commit_update(update)
     return update
 
@@ -206,7 +206,7 @@ class AgainstRecords(RuleBasedStateMachine):
     @rule(at_once=st.booleans())
     def begin_write(self, at_once):
         self.writes += 1
-        self.update = update = self.partition.begin_update(lambda offset: (0, 0))
+        self.update = update = self.partition.begin_update(lambda end: [(0, 0)])
         unfinished = [offset for offset, record in self.records.items() if record.state <= ACQUIRED]
         assert update.start_offset == min(unfinished, default=self.end)
         rest = {offset: record for offset, record in self.records.items() if offset >= update.start_offset}
@@ -250,6 +250,14 @@ class AgainstRecords(RuleBasedStateMachine):
 
 def test_ranges_behave_like_single_records() -> None:
     run_state_machine_as_test(AgainstRecords, settings=examples(2_000, stateful_step_count=80))
+
+
+def test_withdrawn_records_that_are_deleted_leave_the_window() -> None:
+    partition, log = load(window=4), [(0, 4, True), (4, 8, True)]
+    assert acquire(partition, log) == [(0, 3, 1)]
+    partition.withdraw("a", 0, 4)
+    partition.skip(0, 4)
+    assert acquire(partition, log) == [(4, 7, 1)]
 
 
 def test_a_poison_record_reaches_the_delivery_limit_alone() -> None:
@@ -310,7 +318,7 @@ def test_malformed_acknowledgements_are_rejected(batches) -> None:
 
 def test_truncation_cuts_the_batches_and_then_the_start_offset() -> None:
     state = ShareState(1, 10, 7, 9, [StateBatch(12, 19, ACKNOWLEDGED, 1), StateBatch(30, 30, ARCHIVED, 2)])
-    assert truncated(state, 15, lambda at: (at, -1)) == ShareState(
+    assert truncated(state, 15, lambda end: [(end - 1, -1)]) == ShareState(
         1, 10, 14, 3, [StateBatch(12, 14, ACKNOWLEDGED, 1)]
     )
-    assert truncated(state, 4, lambda at: (at, -1)) == ShareState(1, 4, 3, 0, [])
+    assert truncated(state, 4, lambda end: [(end - 1, -1)]) == ShareState(1, 4, 3, 0, [])

@@ -40,11 +40,18 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     codes = {row["error_code"] for topic in topics for row in topic["partitions"]}
     if codes == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
         return {**error_fields(ErrorCode.NONE), "responses": topics}
+    leader_epochs = {
+        (topic["topic_id"].bytes, row["partition_index"]): state.leader_epoch
+        for topic in topics
+        for row in topic["partitions"]
+        if not row["error_code"]
+        and (state := broker.view.partition(topic["topic_name"], row["partition_index"]))
+    }
     lifecycle = broker.groups.share_lifecycle
 
     async def reset() -> Body:
         try:
-            outcomes = await lifecycle.reset_offsets(group_id, start_offsets)
+            outcomes = await lifecycle.reset_offsets(group_id, start_offsets, leader_epochs)
         except KafkaError as error:
             return share_offsets_error(error.code, error.message)
         for topic in topics:

@@ -27,6 +27,7 @@ from strandline_broker.api.share_delivery.batches import PartitionReader
 from strandline_broker.api.share_delivery.loading import begin_state, undo_truncated
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
 from strandline_broker.share.state import UNSET
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from strandline_broker.limits import RateLimitedLog
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.share.state import SharePartitionKey, ShareState, ShareStateStore
+    from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState, ShareStateStore
     from strandline_broker.wire.fetch import Part
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
 
@@ -105,6 +106,7 @@ class SharePartitionLeader:
         self._owner = owner
         self._reader = PartitionReader(partition, env.remote_reads, self, env.log)
         self._state: SharePartition | None = None
+        self._epochs: tuple[EpochStart, ...] = ()
         self._counted_ranges = self._session_count = 0
         self.is_closed = False
         self.error: KafkaError | None = None
@@ -314,6 +316,7 @@ class SharePartitionLeader:
         else:
             self._writable_from = env.loop.time() + LEASE_S
             stored = await undo_truncated(env.store, key, partition, epoch, stored)
+        self._epochs = stored.epochs
         self._state = SharePartition(
             stored,
             delivery_limit=env.config.group_share_delivery_count_limit,
@@ -336,11 +339,17 @@ class SharePartitionLeader:
         if not self.is_current:
             self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))  # the log may have been truncated since
             return
-        update = state.begin_update(self.partition.log.epochs.entry_of)
+        update = state.begin_update(self._epochs_below)
         self._writing, self._unwritten = self._unwritten, []
         self._is_calling = True
         call = asyncio.ensure_future(self._env.store.write(self.key, self._leader_epoch, update))
         call.add_done_callback(partial(self._written, state, update, now, self._added_sessions))
+
+    def _epochs_below(self, end: int) -> tuple[EpochStart, ...]:
+        known, log = self._epochs, self.partition.log.epochs
+        if not known or known[-1] != log.entry_of(end - 1):
+            self._epochs = epochs_below(end, known, log.entries)
+        return self._epochs
 
     def _written(
         self,

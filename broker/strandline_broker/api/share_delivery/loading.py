@@ -7,8 +7,8 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.share.lineage import epochs_below, surviving_end, with_epochs
 from strandline_broker.share.partition import described_end, truncated
-from strandline_broker.share.state import UNSET
 
 if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
@@ -33,8 +33,8 @@ async def begin_state(
     """Choose the start offset of a new state by `share.auto.offset.reset`, and store it. Raises KafkaError."""
     offset = await _reset_offset(partition, strategy, now_ms)
     partition.check_leader(leader_epoch)
-    epoch, epoch_start = partition.log.epochs.entry_of(offset - 1)
-    state = state._replace(start_offset=offset, record_epoch=epoch, record_epoch_start=epoch_start)
+    epochs = epochs_below(offset, (), partition.log.epochs.entries)
+    state = with_epochs(state._replace(start_offset=offset), epochs)
     await store.write(key, leader_epoch, state)
     return state
 
@@ -58,20 +58,11 @@ async def _reset_offset(partition: Partition, strategy: str, now_ms: int) -> int
 async def undo_truncated(
     store: ShareStateStore, key: SharePartitionKey, partition: Partition, leader_epoch: int, state: ShareState
 ) -> ShareState:
-    """Remove from the state the offsets whose records the log has lost, and store the result. Raises KafkaError.
-
-    New records may already have these offsets, so the log end proves nothing. The leader epoch of the last described record
-    does, as for a follower or a consumer (KIP-320).
-    """
+    """Remove from the state the offsets whose records the log has lost, and store the result. Raises KafkaError."""
     partition.check_leader(leader_epoch)
-    end = partition.log_end_offset
-    if state.record_epoch != UNSET:
-        epoch, end = partition.epoch_end_offset(state.record_epoch)
-        if epoch < 0:
-            end = partition.log_start_offset  # the state describes a later epoch than the log has
-        elif epoch < state.record_epoch and state.record_epoch_start != UNSET:
-            # The log may have records of its earlier epoch that the missing epoch had replaced.
-            end = min(end, state.record_epoch_start)
+    log_epochs, known = partition.log.epochs.entries, state.epochs
+    end = surviving_end(state, described_end(state), log_epochs, partition.log_end_offset)
+    end = max(end, partition.log_start_offset)
     if end >= described_end(state):
         return state
     logger.warning(
@@ -79,6 +70,6 @@ async def undo_truncated(
         "the group continues there",
         partition, quoted(key.group_id), described_end(state), end,
     )  # fmt: skip
-    state = truncated(state, end, partition.log.epochs.entry_of)
+    state = truncated(state, end, lambda offset: epochs_below(offset, known, log_epochs))
     await store.write(key, leader_epoch, state, replace=True)
     return state

@@ -15,6 +15,7 @@ Source: Kafka 4.2, `GroupMetadataManager`, `GroupCoordinatorService`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
@@ -34,8 +35,9 @@ NamedPartition: TypeAlias = tuple[str, UUID, int]
 class StateChange(NamedTuple):
     """The calls to make for a group. Either all `partitions` are deleted, or all are initialized.
 
-    `start_offsets` has the partitions that an administrator resets. The others keep any progress that they have. Without
-    progress, those in `added` start at offset 0, and the rest at `share.auto.offset.reset`.
+    `start_offsets` has the partitions that an administrator resets, and `leader_epochs` has their current epochs. The
+    others keep any progress that they have. Without progress, those in `added` start at offset 0, and the rest at
+    `share.auto.offset.reset`.
     """
 
     group: ShareGroup
@@ -44,6 +46,7 @@ class StateChange(NamedTuple):
     deletes: bool
     start_offsets: Mapping[TopicIdPartition, int]
     added: Collection[TopicIdPartition]
+    leader_epochs: Mapping[TopicIdPartition, int] = MappingProxyType({})
 
 
 def has_pending(group: ShareGroup) -> bool:

@@ -28,8 +28,14 @@ from strandline_broker.share.coordinator.operations import (
     Order,
     Stored,
 )
-from strandline_broker.share.coordinator.records import EXTENSION_TAG, encode_batches, read_batches
-from strandline_broker.share.state import UNSET, SharePartitionKey, ShareState
+from strandline_broker.share.coordinator.records import (
+    EXTENSION_TAG,
+    decode_epochs,
+    encode_batches,
+    encode_epochs,
+    read_batches,
+)
+from strandline_broker.share.state import UNSET, EpochStart, SharePartitionKey, ShareState
 from strandline_broker.wire import primitives as p
 from strandline_broker.wire.apis import ApiKey
 
@@ -48,8 +54,9 @@ _WRITE = struct.Struct(">iiiq")  # partition, state epoch, leader epoch, start o
 _RESULT = struct.Struct(">ih")  # partition, error code
 _STATE = struct.Struct(">iq")  # state epoch, start offset
 _SUMMARY = struct.Struct(">iiq")  # state epoch, leader epoch, start offset
-# The contents of the tagged field.
+# The contents of the tagged field. The earlier epochs follow an update and the details.
 _ORDER = struct.Struct(">iqq")
+_RESET = struct.Struct(">iqqi")  # order, record epoch
 _UPDATE = struct.Struct(">iqq?")  # record epoch, its start offset, generation, replace
 _DETAILS = struct.Struct(">iqqi")  # record epoch, its start offset, generation, delivery complete count
 
@@ -138,16 +145,20 @@ def _uuid(data: bytes) -> UUID:
     return UUID(bytes=data)
 
 
-def _encode_extension(layout: struct.Struct, *values: int) -> bytes:
-    return _ONE_TAG + p.encode_uvarint(layout.size) + layout.pack(*values)
+def _encode_extension(layout: struct.Struct, *values: int, epochs: Sequence[EpochStart] = ()) -> bytes:
+    content = layout.pack(*values) + encode_epochs(epochs)
+    return _ONE_TAG + p.encode_uvarint(len(content)) + content
 
 
 def _read_extension(
     layout: struct.Struct, data: p.Buffer, position: int
-) -> tuple[tuple[Any, ...] | None, int]:
-    """Read a partition's tagged fields, and return the values of ours if it is present."""
+) -> tuple[tuple[Any, ...] | None, tuple[EpochStart, ...], int]:
+    """Read a partition's tagged fields. Return the values of ours if it is present, and the epochs that follow them."""
     tags, position = p.read_tagged_fields(data, position)
-    return layout.unpack_from(tags[EXTENSION_TAG]) if EXTENSION_TAG in tags else None, position
+    content = tags.get(EXTENSION_TAG)
+    if content is None:
+        return None, (), position
+    return layout.unpack_from(content), decode_epochs(content[layout.size :]), position
 
 
 # -- partitions of requests --------------------------------------------------------------------------------------------
@@ -161,12 +172,17 @@ def _encode_operation(operation: Operation) -> bytes:
             + p.INT32.pack(UNSET)  # the coordinator counts the completed deliveries
             + encode_batches(state.batches)
             + _encode_extension(
-                _UPDATE, state.record_epoch, state.record_epoch_start, state.generation, replace
+                _UPDATE,
+                state.record_epoch,
+                state.record_epoch_start,
+                state.generation,
+                replace,
+                epochs=state.earlier_epochs,
             )
         )
     if api is INITIALIZE:
         fields = _INITIALIZE.pack(partition, state.state_epoch, state.start_offset)
-        return fields + _encode_extension(_ORDER, *order)
+        return fields + _encode_extension(_RESET, *order, state.record_epoch)
     if api is DELETE:
         return p.INT32.pack(partition) + _encode_extension(_ORDER, *order)
     return _READ.pack(partition, leader_epoch) + _NO_TAGS
@@ -179,19 +195,23 @@ def _read_operation(
     if api is WRITE:
         _, state_epoch, leader_epoch, start_offset = _WRITE.unpack_from(data, position)
         batches, position = read_batches(data, position + _WRITE.size + (4 if version else 0))
-        values, position = _read_extension(_UPDATE, data, position)
+        values, epochs, position = _read_extension(_UPDATE, data, position)
         record_epoch, epoch_start, generation, replace = values or (UNSET, UNSET, UNSET, False)
-        update = ShareState(state_epoch, start_offset, record_epoch, UNSET, batches, generation, epoch_start)
+        update = ShareState(
+            state_epoch, start_offset, record_epoch, UNSET, batches, generation, epoch_start, epochs
+        )
         return Operation(api, key, leader_epoch, update, replace), position
     if api is READ or api is SUMMARIZE:
         _, leader_epoch = _READ.unpack_from(data, position)
         return Operation(api, key, leader_epoch), p.skip_tagged_fields(data, position + _READ.size)
-    state, size = NO_STATE, p.INT32.size
     if api is INITIALIZE:
         _, state_epoch, start_offset = _INITIALIZE.unpack_from(data, position)
-        state, size = ShareState(state_epoch, start_offset, UNSET, UNSET, ()), _INITIALIZE.size
-    values, position = _read_extension(_ORDER, data, position + size)
-    return Operation(api, key, state=state, order=Order(*values or NO_ORDER)), position
+        values, _, position = _read_extension(_RESET, data, position + _INITIALIZE.size)
+        *order, record_epoch = values or (*NO_ORDER, UNSET)
+        state = ShareState(state_epoch, start_offset, record_epoch, UNSET, ())
+        return Operation(api, key, state=state, order=Order(*order)), position
+    values, _, position = _read_extension(_ORDER, data, position + p.INT32.size)
+    return Operation(api, key, order=Order(*values or NO_ORDER)), position
 
 
 # -- partitions of responses -------------------------------------------------------------------------------------------
@@ -217,6 +237,7 @@ def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
         state.record_epoch_start,
         state.generation,
         state.delivery_complete_count,
+        epochs=state.earlier_epochs,
     )
 
 
@@ -233,14 +254,14 @@ def _read_result(
     elif api is SUMMARIZE:
         state_epoch, leader_epoch, start_offset = _SUMMARY.unpack_from(data, position)
         position += _SUMMARY.size + p.INT32.size
-    values, position = _read_extension(_DETAILS, data, position)
+    values, epochs, position = _read_extension(_DETAILS, data, position)
     result: Result = None
     if code:
         result = KafkaError(_ERRORS.get(code, ErrorCode.UNKNOWN_SERVER_ERROR), message or "")
     elif values is not None:
         record_epoch, epoch_start, generation, complete_count = values
         state = ShareState(
-            state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start
+            state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start, epochs
         )
         result = Stored(state, leader_epoch)
     return (topic_id, partition, result), position

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
+from strandline_broker.share.lineage import MAX_EPOCHS
 from strandline_broker.share.state import (
     UNSET,
     DeliveryState,
@@ -62,7 +63,7 @@ NO_STATE: Final = ShareState(UNSET, UNSET, UNSET, UNSET, ())
 
 
 class Operation(NamedTuple):
-    """One partition of a request. `state` is the update of a write, or the state epoch and start offset to initialize."""
+    """One partition of a request. `state` is the update of a write, or the epochs and the start offset to initialize."""
 
     api: ApiKey
     key: SharePartitionKey
@@ -101,17 +102,17 @@ def result_of(operation: Operation, stored: Stored | None) -> ShareState | Share
     )
 
 
-def _empty_state(state_epoch: int, start_offset: int, rng: random.Random) -> ShareState:
-    """Return the state of a new generation, in which no record has been delivered."""
-    complete_count = UNSET if start_offset == UNSET else 0
-    return ShareState(state_epoch, start_offset, UNSET, complete_count, (), rng.getrandbits(63))
+def _empty_state(wanted: ShareState, rng: random.Random) -> ShareState:
+    """Return the state of a new generation with the epochs and the start offset of `wanted`, and without batches."""
+    complete_count = UNSET if wanted.start_offset == UNSET else 0
+    return wanted._replace(delivery_complete_count=complete_count, batches=(), generation=rng.getrandbits(63))
 
 
 def recover(saved: ShareState, rng: random.Random) -> Stored:
     """Return a new generation with the progress that was saved in the bucket."""
     batches = merge((), saved.batches, saved.start_offset)
-    state = _empty_state(0, saved.start_offset, rng)._replace(
-        record_epoch=saved.record_epoch, delivery_complete_count=_count_complete(batches), batches=batches
+    state = _empty_state(saved, rng)._replace(
+        state_epoch=0, delivery_complete_count=_count_complete(batches), batches=batches
     )
     return Stored(state)
 
@@ -129,7 +130,7 @@ def initialize(stored: Stored | None, operation: Operation, rng: random.Random) 
     if start_offset < UNSET:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset is negative")
     if stored is None:
-        return Stored(_empty_state(state_epoch, start_offset, rng), order=order)
+        return Stored(_empty_state(operation.state, rng), order=order)
     if order == NO_ORDER:
         _check_state_epoch(stored, state_epoch)
         order = stored.order
@@ -139,7 +140,7 @@ def initialize(stored: Stored | None, operation: Operation, rng: random.Random) 
         check_order(order, stored.order)
     if start_offset == UNSET:
         return stored._replace(state=stored.state._replace(state_epoch=state_epoch), order=order)
-    return Stored(_empty_state(state_epoch, start_offset, rng), stored.leader_epoch, UNSET, order)
+    return Stored(_empty_state(operation.state, rng), stored.leader_epoch, UNSET, order)
 
 
 def check_order(order: Order, latest: Order) -> None:
@@ -165,7 +166,8 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
     _check_update(update)
     if not operation.replace:
         start_offset = max(old.start_offset, update.start_offset)
-        latest = old if old.record_epoch > update.record_epoch else update
+        # A leader's first write cannot be late. It replaces the upper limit that an initialization has stored.
+        latest = old if leader_epoch <= writer_epoch and old.record_epoch > update.record_epoch else update
         batches = merge(old.batches, update.batches, start_offset)
     elif leader_epoch > writer_epoch:
         start_offset, latest = update.start_offset, update
@@ -181,7 +183,7 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
     complete_count = UNSET if start_offset == UNSET else _count_complete(batches)
     state = ShareState(
         old.state_epoch, start_offset, latest.record_epoch, complete_count, batches, old.generation,
-        latest.record_epoch_start,
+        latest.record_epoch_start, latest.earlier_epochs,
     )  # fmt: skip
     return Stored(state, max(highest_epoch, leader_epoch), max(writer_epoch, leader_epoch), order)
 
@@ -202,6 +204,8 @@ def _check_state_epoch(stored: Stored, state_epoch: int) -> None:
 def _check_update(update: ShareState) -> None:
     if update.start_offset < UNSET or update.record_epoch < UNSET:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset or the record epoch is negative")
+    if len(update.earlier_epochs) >= MAX_EPOCHS:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"the state has more than {MAX_EPOCHS} leader epochs")
     previous = -1
     for first, last, state, count in sorted(update.batches):
         if not (previous < first <= last and state in _STORED_STATES and 0 <= count <= _MAX_DELIVERY_COUNT):

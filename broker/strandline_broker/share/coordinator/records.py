@@ -16,7 +16,14 @@ from uuid import UUID
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.share.coordinator.operations import NO_ORDER, Order, Stored
-from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
+from strandline_broker.share.state import (
+    UNSET,
+    DeliveryState,
+    EpochStart,
+    SharePartitionKey,
+    ShareState,
+    StateBatch,
+)
 from strandline_broker.wire import primitives as p
 
 EXTENSION_TAG: Final = 10_000
@@ -27,10 +34,11 @@ _KEY_TAIL = struct.Struct(">16si")
 _HEAD = struct.Struct(">hiiiqqq")
 # first offset, last offset, state, delivery count, no tagged fields
 _BATCH = struct.Struct(">qqbhx")
-# record epoch, its start offset, generation, writer epoch, order
+# record epoch, its start offset, generation, writer epoch, order; followed by the earlier epochs
 _EXTENSION = struct.Struct(">iqqiiqq")
+_EPOCH = struct.Struct(">iq")
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
-_EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG) + p.encode_uvarint(_EXTENSION.size)
+_EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG)
 _STATES: Final = {int(state): state for state in DeliveryState}
 BARRIER: Final = (_SNAPSHOT + p.encode_string("") + _KEY_TAIL.pack(p.NO_UUID, 0), None)
 """A record without any effect: the tombstone of an invalid key."""
@@ -56,6 +64,7 @@ def decode_key(data: bytes) -> SharePartitionKey | None:
 def encode_value(stored: Stored, now_ms: int) -> bytes:
     """Encode a ShareSnapshotValue. The snapshot epoch is always 0, because no ShareUpdate refers to it."""
     state = stored.state
+    earlier_epochs = encode_epochs(state.earlier_epochs)
     return b"".join(
         (
             _HEAD.pack(0, 0, state.state_epoch, stored.leader_epoch, state.start_offset, now_ms, now_ms),
@@ -63,6 +72,7 @@ def encode_value(stored: Stored, now_ms: int) -> bytes:
             _COUNT_HEAD,
             p.INT32.pack(state.delivery_complete_count),
             _EXTENSION_HEAD,
+            p.encode_uvarint(_EXTENSION.size + len(earlier_epochs)),
             _EXTENSION.pack(
                 state.record_epoch,
                 state.record_epoch_start,
@@ -70,6 +80,7 @@ def encode_value(stored: Stored, now_ms: int) -> bytes:
                 stored.writer_epoch,
                 *stored.order,
             ),
+            earlier_epochs,
         )
     )
 
@@ -88,12 +99,30 @@ def decode_value(data: bytes) -> Stored:
             if EXTENSION_TAG in tags
             else (UNSET, UNSET, UNSET, UNSET, *NO_ORDER)
         )
+        earlier_epochs = decode_epochs(tags.get(EXTENSION_TAG, b"")[_EXTENSION.size :])
     except p.MALFORMED as error:
         raise DecodeError(f"malformed ShareSnapshotValue: {error}") from error
     state = ShareState(
-        state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start
+        state_epoch,
+        start_offset,
+        record_epoch,
+        complete_count,
+        batches,
+        generation,
+        epoch_start,
+        earlier_epochs,
     )
     return Stored(state, leader_epoch, writer_epoch, Order(*order))
+
+
+def encode_epochs(epochs: Sequence[EpochStart]) -> bytes:
+    """Encode the earlier epochs of a state, which end our tagged field in records, requests and responses."""
+    return b"".join(itertools.starmap(_EPOCH.pack, epochs))
+
+
+def decode_epochs(data: p.Buffer) -> tuple[EpochStart, ...]:
+    """Decode the result of `encode_epochs`. Raises one of `primitives.MALFORMED`."""
+    return tuple(_EPOCH.iter_unpack(data))
 
 
 def encode_batches(batches: Sequence[StateBatch]) -> bytes:

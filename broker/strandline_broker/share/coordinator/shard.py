@@ -77,7 +77,7 @@ class ShareShard:
         self.size_bytes = 0
         """The estimated memory of the committed state."""
         self.offset_changes = 0
-        """Rises whenever a committed start offset or its batches change."""
+        """Rises whenever a committed start offset, its record epoch or its batches change."""
 
     @property
     def committed(self) -> Mapping[SharePartitionKey, Stored]:
@@ -235,10 +235,11 @@ class ShareShard:
 
 
 def _progress_of(stored: Stored | None) -> object:
-    return stored and (stored.state.start_offset, stored.state.batches)
+    return stored and (stored.state.start_offset, stored.state.record_epoch, stored.state.batches)
 
 
 def _size_of(key: SharePartitionKey, stored: Stored | None) -> int:
     if stored is None:
         return 0
-    return _PARTITION_BYTES + 4 * len(key.group_id) + _BATCH_BYTES * len(stored.state.batches)
+    entry_count = len(stored.state.batches) + len(stored.state.earlier_epochs)
+    return _PARTITION_BYTES + 4 * len(key.group_id) + _BATCH_BYTES * entry_count
