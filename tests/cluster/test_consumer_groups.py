@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 
 import pytest
-from tests.harness.doubles.unavailable_store import UnavailableStore
+from tests.harness.doubles.unavailable_store import BrokerStore
 from tests.harness.group_requests import (
     ConsumerMember,
     committed,
@@ -197,21 +197,6 @@ def test_a_pattern_matches_only_topics_that_the_member_may_describe(tmp_path):
             await eventually(lambda: member.beat(client), lambda _: len(member.assignment) == 1)
 
     run(scenario())
-
-
-class BrokerStore:
-    """One broker's connection to the cluster store."""
-
-    def __init__(self, store):
-        self._store = store
-
-    def __getattr__(self, name):
-        return getattr(self._store, name)
-
-    def cut_off(self):
-        """Fail all requests from now on. Watches end, so the broker learns of no further change."""
-        connected, self._store = self._store, UnavailableStore()
-        connected.end_watches()
 
 
 @contextlib.asynccontextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest import mock
 
 import pytest
 from tests.harness.in_process import now, run, until
@@ -32,6 +33,7 @@ from strandline_broker.security.acl import AclRule, Operation, Permission, Resou
 from strandline_broker.server import registration
 from strandline_broker.share.coordinator.operations import READ, WRITE
 from strandline_broker.share.state import UNSET, DeliveryState, StateBatch
+from strandline_broker.wire import primitives
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import MAGIC_OFFSET, iter_batches
 
@@ -391,6 +393,74 @@ async def test_fetches_and_acknowledgements_need_read_on_the_topic(q):
         [],
     )
     assert await allowed.acknowledge(Ack(0, 0)) is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
+@on_queue(authorizer_class_name=STANDARD_AUTHORIZER, allow_everyone_if_no_acl_found="true")
+async def test_a_waiting_fetch_gets_nothing_after_read_on_the_group_is_revoked(q):
+    a = await q.worker()
+    waiting = await a.park()
+    rule = AclRule(ResourceType.GROUP, GROUP, "User:ANONYMOUS", Operation.READ, permission=Permission.DENY)
+    await q.made.store.create(model.ACCESS_RULES, model.AccessRules("test", "User/one", (rule,)).to_object())
+    await until(q.broker.view.access_rules)
+    await q.produce(1)
+    assert acquired(await waiting) == []
+    assert (await a.fetch()).error_code is ErrorCode.GROUP_AUTHORIZATION_FAILED
+
+
+@on_queue()
+async def test_a_group_id_that_no_group_can_have_opens_no_session(q):
+    a = await q.worker()
+    with mock.patch.object(primitives, "_MAX_STRING", 1 << 20):
+        assert (await a.fetch(group_id="é" * 20_000)).error_code is ErrorCode.INVALID_REQUEST
+    assert len(q.broker.share_delivery.sessions) == 0
+
+
+@on_queue()
+async def test_extreme_numbers_get_errors_and_change_nothing(q):
+    await q.produce(2)
+    a, highest = await q.worker(), (1 << 63) - 1
+    assert acquired(await a.fetch(max_records=-1)) == acquired(await a.fetch(max_bytes=-1)) == []
+    assert acquired(await a.fetch(min_bytes=-1, batch_size=-1, max_records=(1 << 31) - 1)) == [(0, 1, 1)]
+    for ack in (Ack(0, highest), Ack(-highest, 0), Ack(highest, 0), Ack(0, 1, []), Ack(0, 1, -1)):
+        assert await a.acknowledge(ack) is ErrorCode.INVALID_REQUEST
+    negative = (q.partitions[0][0], -1)
+    response = await a.member.fetch(a.client, [negative])
+    assert rows(response)[negative].error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert await a.acknowledge(Ack(0, 1)) is NONE
+
+
+def test_one_connection_cannot_use_up_the_sessions_of_the_broker(tmp_path, monkeypatch):
+    monkeypatch.setattr(sessions, "MAX_SESSION_PARTITIONS", 100)
+    monkeypatch.setattr(sessions, "MAX_PARTITIONS_PER_SESSION", 2)
+
+    async def scenario():
+        async with queue(tmp_path, group_share_max_share_sessions="20") as q:
+            a, b = await q.worker("a"), await q.worker("b")
+            absent = [(q.partitions[0][0], index) for index in range(1, 101)]
+            assert (
+                await a.member.fetch(a.client, absent)
+            ).error_code is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+            for number in range(20):
+                await a.fetch(member_id=str(number), share_session_epoch=0)
+            assert (await b.fetch()).error_code is NONE
+            moved = await a.fetch(member_id="b", share_session_epoch=1)
+            assert moved.error_code is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+
+    run(scenario())
+
+
+@on_queue()
+async def test_records_after_an_open_transaction_wake_no_read_committed_fetch(q):
+    await q.configure(isolation_level="read_committed")
+    partition, retries = q.broker.partition(TOPIC, 0), []
+    waiting = await (await q.worker()).park()
+    (leader,) = partition.fetch_waiters
+    leader.add_waiter(type("Waiter", (), {"retry": lambda _: retries.append(1)})())
+    with mock.patch.object(type(partition), "last_stable_offset", 0):
+        await q.produce(1, 1, 1)
+        assert (retries, waiting.done()) == ([], False)
+    await q.produce(1)
+    assert acquired(await waiting) == [(0, 3, 1)]
 
 
 def test_share_partitions_their_ranges_and_session_partitions_are_limited(tmp_path, monkeypatch):

@@ -4,10 +4,14 @@ import asyncio
 import contextlib
 
 import pytest
+from tests.harness.doubles.unavailable_store import BrokerStore
 from tests.harness.group_requests import ask, configure, coordinates, coordinator
 from tests.harness.in_process import cluster, eventually, leads, now, run, running, until
 from tests.harness.share_client import (
+    Ack,
     ShareMember,
+    ack_errors,
+    acquired,
     alter_offsets,
     configure_group,
     delete_offsets,
@@ -216,6 +220,62 @@ def test_a_group_outlives_a_failed_deletion_of_its_state(tmp_path, store):
             store.fail_next(UNAVAILABLE, SUMMARIZE)
             (topic,) = (await describe_offsets(client)).topics
             assert [row.error_code for row in topic.partitions] == [UNAVAILABLE, 0]
+
+    run(scenario())
+
+
+def test_a_stuck_deletion_does_not_keep_other_topics_from_being_initialized(tmp_path, store, monkeypatch):
+    monkeypatch.setattr(share_lifecycle, "AUDIT_INTERVAL_S", 1)
+
+    async def scenario():
+        async with one_broker(tmp_path) as (made, broker, client):
+            await made.create_topic("u")
+            await leads(broker, "u")
+            await alter_offsets(client, {("t", 0): 4})
+            for _ in range(1000):
+                store.fail_next(UNAVAILABLE, DELETE)
+            assert codes(await delete_offsets(client)) == [UNAVAILABLE]
+            member = ShareMember("a", topics=("t", "u"))
+            await member.join(client)
+            assert member.partitions == [key_of(broker, 0, "u")[1:]]
+            del store.shard.committed[key_of(broker, 0, "u")]
+            await until(lambda: store.state(key_of(broker, 0, "u")))
+            store._failures.clear()
+            await member.join(client, 3)
+            assert store.state(key_of(broker, 0)).start_offset == UNSET
+
+    run(scenario())
+
+
+def test_a_broker_that_has_a_successor_neither_assigns_nor_delivers_nor_confirms(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            stores = [BrokerStore(three.made.store) for _ in range(3)]
+            for broker_id, own_store in enumerate(stores):
+                await three.stop(broker_id)
+                await three.start(broker_id, store=own_store)
+            await three.made.create_topic("t", 3, replicas=3)
+            leaders = [await three.in_sync(3, index) for index in range(3)]
+            old = await coordinator(three)
+            index, old_client, a = leaders.index(old), await three.made.connect(old), ShareMember("a")
+            await three.write(b"locked", b"free", index=index)
+            await alter_offsets(old_client, {("t", index): 0})
+            await a.join(old_client, 3)
+            own = [a.partitions[index]]
+            assert acquired(await a.fetch(old_client, own, max_records=1, max_wait=5000)) == [(0, 0, 1)]
+
+            stores[old.config.broker_id].cut_off()
+            await until(lambda: three.leader(index) is not old)
+            client, b = await three.made.connect(three.leader(index)), ShareMember("b")
+            found = await eventually(lambda: b.fetch(client, own, max_wait=500), acquired)
+            assert acquired(found) == [(0, 1, 1)]
+            assert ack_errors(await b.acknowledge(client, {own[0]: [Ack(0, 1)]})) == [ErrorCode.NONE]
+
+            assert three.partition(old.config.broker_id, index).is_leader, "it knows of no successor"
+            assert acquired(await a.fetch(old_client, own)) == []
+            assert ack_errors(await a.acknowledge(old_client, {own[0]: [Ack(0, 0)]})) != [ErrorCode.NONE]
+            await eventually(lambda: a.heartbeat(old_client), lambda beat: beat.error_code is UNAVAILABLE)
+            assert (await ShareMember("c").heartbeat(old_client)).error_code is UNAVAILABLE
 
     run(scenario())
 

@@ -10,6 +10,7 @@ from functools import partial
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import eventually, now, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
+from tests.harness.share_client import Ack, ShareMember, acquired, alter_offsets
 from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
 
 from strandline_broker.api.topics import new_topic_object
@@ -513,6 +514,54 @@ async def test_the_users_of_a_tenant_share_one_byte_rate(site):
     assert values(await read(a, "shop.t"))
     withheld = await b.ask(ApiKey.FETCH, FETCH_V, fetch("shop.t", {0: 0}))
     assert (withheld.responses, bool(withheld.throttle_time)) == ((), True)
+
+
+async def share_consumer(site, username, group, topic):
+    """Return a connection and a member that has joined a new share group, which starts at offset 0."""
+    client, member = await site.client(username), ShareMember("m", group=group, topics=[topic])
+    await member.join(client)
+    await member.leave(client)
+    await alter_offsets(client, {(topic, 0): 0}, group)
+    await member.join(client)
+    return client, member
+
+
+@with_tenants({"namespace": "shop", "limits": {"consumerByteRate": 1000}})
+async def test_share_fetches_count_towards_the_byte_rate_of_the_tenant(site):
+    site.user("shop", "a")
+    site.user("shop", "b", serviceAccountName="b", access="Tenant")
+    site.topic("shop", "shop.t")
+    await site.settle()
+    a, first = await share_consumer(site, account("shop", "a"), "shop.first", "shop.t")
+    b, second = await share_consumer(site, account("shop", "b"), "shop.second", "shop.t")
+    await write(a, "shop.t", b"x" * 7000)
+    assert acquired(await first.fetch(a)) == [(0, 0, 1)]
+    withheld = await second.fetch(b)
+    assert (acquired(withheld), bool(withheld.throttle_time)) == ([], True)
+    await site.settle(15)
+    assert acquired(await second.fetch(b)) == [(0, 0, 1)]
+
+
+@with_tenants("shop")
+async def test_a_share_session_belongs_to_the_principal_that_opened_it(site):
+    site.user("shop", "a")
+    site.user("shop", "b", serviceAccountName="b", access="Tenant")
+    site.topic("shop", "shop.t")
+    await site.settle()
+    client, member = await share_consumer(site, account("shop", "a"), "shop.g", "shop.t")
+    await write(client, "shop.t")
+    assert acquired(await member.fetch(client)) == [(0, 0, 1)]
+    other, acks = await site.client(account("shop", "b")), {member.partitions[0]: [Ack(0, 0)]}
+    for response in (
+        await member.acknowledge(other, acks, share_session_epoch=1),
+        await member.close_session(other),
+        await member.fetch(other),
+    ):
+        assert response.error_code is ErrorCode.SHARE_SESSION_NOT_FOUND
+    reconnected = await site.client(account("shop", "a"))
+    assert (
+        row(await member.acknowledge(reconnected, acks, share_session_epoch=1)).error_code is ErrorCode.NONE
+    )
 
 
 def test_a_restore_gives_each_topic_back_to_its_tenant(tmp_path):

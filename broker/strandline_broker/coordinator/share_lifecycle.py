@@ -182,7 +182,9 @@ class ShareLifecycle:
                     return
                 elif lifecycle.has_pending(group):
                     worker.has_request.clear()
-                    if not await self._resume_change(group):
+                    if not await self._resume_changes(group):
+                        if self._needs_audit(group):
+                            await self._audit(group)
                         with contextlib.suppress(TimeoutError):
                             await asyncio.wait_for(worker.has_request.wait(), backoff_s)
                         backoff_s = min(backoff_s * 2, _MAX_BACKOFF_S)
@@ -228,14 +230,15 @@ class ShareLifecycle:
         elif not first_error(outcomes.values()):
             self._next_audit_s[group] = self._loop.time() + AUDIT_INTERVAL_S
 
-    async def _resume_change(self, group: ShareGroup) -> bool:
-        # A deletion frees memory, so it continues at the limit.
-        is_deleting = any(topic.deleting for topic in group.state_topics.values())
-        unready = (
-            () if is_deleting else [(key, index) for key, found in group.unready().items() for index in found]
-        )
-        begin = partial(lifecycle.begin_pending, group.group_id)
-        return await self._try_change(group.group_id, begin, unready)
+    async def _resume_changes(self, group: ShareGroup) -> bool:
+        """Try the initializations and the deletions, even if one kind fails. Return whether all succeeded."""
+        group_id, has_succeeded = group.group_id, True
+        if wanted := lifecycle.pending_initializations(group):
+            begin = partial(lifecycle.resume_initializations, group_id)
+            has_succeeded = await self._try_change(group_id, begin, wanted)
+        if lifecycle.pending_deletions(group):
+            has_succeeded &= await self._try_change(group_id, partial(lifecycle.resume_deletions, group_id))
+        return has_succeeded
 
     async def _try_change(
         self,

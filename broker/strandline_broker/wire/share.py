@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 FIRST_WITH_RENEWALS: Final = 2
 MAX_ELEMENTS: Final = 100_000
 """Most topics, partitions and acknowledgement batches in one request, which limits its size when decoded."""
+MAX_ACKNOWLEDGE_TYPES: Final = 4_000_000
+"""Most acknowledge types in one request, because checking them blocks the event loop."""
 
 TopicIdPartition = tuple[bytes, int]
 AcknowledgementBatch = tuple[int, int, bytes]
@@ -86,12 +88,13 @@ class PartitionResult:
 class _Reader:
     """Reads the fields of one request in order."""
 
-    __slots__ = ("_elements_left", "_frame", "_position")
+    __slots__ = ("_elements_left", "_frame", "_position", "_types_left")
 
     def __init__(self, frame: memoryview, position: int) -> None:
         self._frame = frame
         self._position = position
         self._elements_left = MAX_ELEMENTS
+        self._types_left = MAX_ACKNOWLEDGE_TYPES
 
     def fixed(self, layout: struct.Struct) -> tuple[int, ...]:
         values = layout.unpack_from(self._frame, self._position)
@@ -124,6 +127,14 @@ class _Reader:
             raise DecodeError(f"more than {MAX_ELEMENTS} topics, partitions and acknowledgement batches")
         return range(count)
 
+    def _types(self) -> bytes:
+        length = self._length()
+        self._types_left -= length
+        if self._types_left < 0:
+            raise DecodeError(f"more than {MAX_ACKNOWLEDGE_TYPES} acknowledge types")
+        self._position += length
+        return bytes(self._frame[self._position - length : self._position])
+
     def skip_tags(self) -> None:
         if self._frame[self._position]:
             self._position = skip_tagged_fields(self._frame, self._position)
@@ -138,10 +149,7 @@ class _Reader:
                 batches = partitions.setdefault((topic_id, self.fixed(INT32)[0]), [])
                 for _ in self.elements():
                     first, last = self.fixed(_OFFSETS)
-                    length = self._length()
-                    start = self._position
-                    self._position += length
-                    batches.append((first, last, bytes(self._frame[start : self._position])))
+                    batches.append((first, last, self._types()))
                     self.skip_tags()
                 self.skip_tags()
             self.skip_tags()

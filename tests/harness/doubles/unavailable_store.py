@@ -32,3 +32,18 @@ class _FailingWatch:
 
     async def aclose(self) -> None:
         """Do nothing, because the watch holds no resources."""
+
+
+class BrokerStore:
+    """One broker's connection to the cluster store."""
+
+    def __init__(self, store):
+        self._store = store
+
+    def __getattr__(self, name):
+        return getattr(self._store, name)
+
+    def cut_off(self):
+        """Fail all requests from now on. Watches end, so the broker learns of no further change."""
+        connected, self._store = self._store, UnavailableStore()
+        connected.end_watches()

@@ -33,7 +33,8 @@ def change_state(coordinator, begin, *arguments):
 
 def initialize(coordinator):
     if coordinator.shard.is_share_group(GROUP) and lifecycle.has_pending(coordinator.group):
-        change_state(coordinator, lifecycle.begin_pending)
+        change_state(coordinator, lifecycle.resume_deletions)
+        change_state(coordinator, lifecycle.resume_initializations)
 
 
 def change_topics(coordinator, rng):

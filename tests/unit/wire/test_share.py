@@ -69,6 +69,14 @@ def test_a_request_with_too_many_elements_is_rejected():
         share.decode_share_acknowledge(memoryview(b"\x02g\x02m\0\0\0\1" + topics + b"\0"), 0, 1)
 
 
+def test_the_acknowledge_types_of_a_request_are_limited():
+    count = 3_000_000
+    batch = bytes(16) + share.encode_uvarint(count + 1) + b"\1" * count + b"\0"
+    topics = b"\x02" + bytes(16) + b"\x02" + bytes(4) + b"\x03" + 2 * batch + b"\0\0"
+    with pytest.raises(DecodeError, match="acknowledge types"):
+        share.decode_share_acknowledge(memoryview(b"\x02g\x02m\0\0\0\1" + topics + b"\0"), 0, 1)
+
+
 @pytest.mark.parametrize("version", [1, 2])
 def test_kio_reads_the_responses(version):
     served, moved = share.PartitionResult(), share.PartitionResult()

@@ -81,6 +81,10 @@ class Environment:
         state = self.view.state
         return state.group_configs.get(group_id, _NO_CONFIGS) if state is not None else _NO_CONFIGS
 
+    def reads_committed(self, group_id: str) -> bool:
+        """Return whether a group gets only committed records."""
+        return self.group_configs(group_id).get("share.isolation.level") == "read_committed"
+
 
 class Owner(Protocol):
     """The cache that a share partition belongs to."""
@@ -181,7 +185,11 @@ class SharePartitionLeader:
 
     def _may_have_records(self) -> bool:
         offset = self._state.next_offset() if self._state is not None else None
-        return offset is not None and offset < self.partition.high_watermark
+        if offset is None:
+            return False
+        if self._env.reads_committed(self.key.group_id):
+            return offset < self.partition.last_stable_offset
+        return offset < self.partition.high_watermark
 
     # -- records -------------------------------------------------------------------------------------------------------
 

@@ -79,9 +79,8 @@ class ShareOperation(Pending):
         """Apply the request's acknowledgements, then fetch. Return the response, or this operation if it waits."""
         env = self._service.env
         self._session, self._request_count = session, session.request_count
-        configs = env.group_configs(session.group_id)
-        self._is_committed_only = configs.get("share.isolation.level") == "read_committed"
-        duration = configs.get("share.record.lock.duration.ms", "")
+        self._is_committed_only = env.reads_committed(session.group_id)
+        duration = env.group_configs(session.group_id).get("share.record.lock.duration.ms", "")
         self._lock_duration_ms = (
             int(duration) if duration.isdecimal() else env.config.group_share_record_lock_duration_ms
         )

@@ -12,6 +12,7 @@ from strandline_broker.api.share_delivery.cache import SharePartitions
 from strandline_broker.api.share_delivery.leader import Environment
 from strandline_broker.api.share_delivery.sessions import ShareSessions
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ class ShareDelivery:
                 ErrorCode.UNSUPPORTED_VERSION, "Share groups require that all brokers are upgraded."
             )
         group_id, member_id = request.group_id, request.member_id
-        if not group_id:
+        if not group_id or len(group_id.encode()) > MAX_STRING_BYTES:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid group id in the request.")
         if self.access.is_on:
             self.access.check(connection, READ_GROUP, group_id)

@@ -2,7 +2,8 @@
 
 A ShareFetch with epoch 0 opens a session, and each later request has the next epoch. The session ends with epoch -1 or with
 its connection, which releases the member's records. A member that forgets a partition or opens its session again keeps its
-locks. Unlike fetch sessions, share sessions are never evicted.
+locks. Unlike fetch sessions, share sessions are never evicted. Only the principal that opened a session may use or replace
+it, because member ids are no secret. Kafka does not check this.
 
 Source: Apache Kafka 4.2, `SharePartitionManager`, `ShareSessionCache`.
 """
@@ -26,6 +27,10 @@ INITIAL_EPOCH: Final = 0
 FINAL_EPOCH: Final = -1
 MAX_SESSION_PARTITIONS: Final = 500_000
 """Most partitions in all share sessions together."""
+MAX_PARTITIONS_PER_SESSION: Final = 20_000
+"""Every fetch examines all partitions of its session, including those that do not exist."""
+MAX_SESSIONS_PER_CONNECTION: Final = 8
+"""A client has one session on a connection. The limit keeps one connection from using up the sessions of the broker."""
 _MAX_EPOCH: Final = (1 << 31) - 1
 
 
@@ -58,12 +63,21 @@ class SessionPartition:
 class ShareSession:
     """One member's session. `partitions` are in the order in which the next fetch tries them."""
 
-    __slots__ = ("connection", "group_id", "member_id", "next_epoch", "partitions", "request_count")
+    __slots__ = (
+        "connection",
+        "group_id",
+        "member_id",
+        "next_epoch",
+        "partitions",
+        "principal",
+        "request_count",
+    )
 
     def __init__(self, group_id: str, member_id: str, connection: Connection) -> None:
         self.group_id = group_id
         self.member_id = member_id
         self.connection = connection
+        self.principal = connection.principal
         self.next_epoch = INITIAL_EPOCH + 1
         self.partitions: OrderedDict[TopicIdPartition, SessionPartition] = OrderedDict()
         self.request_count = 0
@@ -85,8 +99,8 @@ class ShareSessions:
     def open(
         self, group_id: str, member_id: str, connection: Connection, names: Collection[TopicIdPartition]
     ) -> ShareSession:
-        """Open a session in place of the member's earlier one. Raises KafkaError(SHARE_SESSION_LIMIT_REACHED)."""
-        former = self._sessions.get((group_id, member_id))
+        """Open a session in place of the member's earlier one. Raises KafkaError."""
+        former = self._find(group_id, member_id, connection)
         if former is not None:
             self._remove(former, release=False)
         if len(self._sessions) >= self._max_sessions:
@@ -104,7 +118,7 @@ class ShareSessions:
         """Return the session for a request after the first. Raises KafkaError."""
         if epoch == INITIAL_EPOCH:
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "Only ShareFetch opens a share session.")
-        session = self._sessions.get((group_id, member_id))
+        session = self._find(group_id, member_id, connection)
         if session is None:
             raise KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND)
         if epoch not in (session.next_epoch, FINAL_EPOCH):
@@ -120,6 +134,23 @@ class ShareSessions:
             self._by_connection.setdefault(connection, {})[session] = None
         return session
 
+    def _find(self, group_id: str, member_id: str, connection: Connection) -> ShareSession | None:
+        """Return a member's session, if any. Raises KafkaError unless the connection may hold that session."""
+        session = self._sessions.get((group_id, member_id))
+        if session is not None and session.principal != connection.principal:
+            raise KafkaError(
+                ErrorCode.SHARE_SESSION_NOT_FOUND,
+                "Another principal has a share session with this member id.",
+            )
+        held = self._by_connection.get(connection, ())
+        if len(held) >= MAX_SESSIONS_PER_CONNECTION and session not in held:
+            raise LimitReached(
+                "share_sessions",
+                ErrorCode.SHARE_SESSION_LIMIT_REACHED,
+                f"The connection has {MAX_SESSIONS_PER_CONNECTION} share sessions. Use one connection for each member.",
+            )
+        return session
+
     def update(
         self, session: ShareSession, added: Iterable[TopicIdPartition], forgotten: Iterable[TopicIdPartition]
     ) -> None:
@@ -128,12 +159,16 @@ class ShareSessions:
         for name in added:
             if name in partitions:
                 continue
-            if self._partition_count >= MAX_SESSION_PARTITIONS:
+            if (
+                self._partition_count >= MAX_SESSION_PARTITIONS
+                or len(partitions) >= MAX_PARTITIONS_PER_SESSION
+            ):
                 self.close(session)
                 raise LimitReached(
                     "share_session_partitions",
                     ErrorCode.SHARE_SESSION_LIMIT_REACHED,
-                    f"The share sessions of this broker have {MAX_SESSION_PARTITIONS} partitions, which is the limit.",
+                    f"A share session may have {MAX_PARTITIONS_PER_SESSION} partitions, and all sessions of a broker "
+                    f"{MAX_SESSION_PARTITIONS}. Subscribe to fewer topics, or add brokers.",
                 )
             partitions[name] = SessionPartition()
             self._partition_count += 1

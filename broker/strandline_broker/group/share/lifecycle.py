@@ -5,7 +5,7 @@
 
 Every change has three steps. A `begin` function writes the intent and returns a `StateChange`. Once that record is
 committed, `coordinator.share_lifecycle` calls the share coordinators. `finish` then records the calls that succeeded. After
-a failure or a failover, `begin_pending` resumes from the intent. The caller runs one change per group at a time.
+a failure or a failover, the `resume` functions continue from the intent. The caller runs one change per group at a time.
 
 A deleted topic keeps its entry, because it may be undeleted. The entry is dropped when the topic is purged.
 
@@ -50,25 +50,38 @@ class StateChange(NamedTuple):
 
 
 def has_pending(group: ShareGroup) -> bool:
-    """Whether `begin_pending` has something to do."""
-    visible = group.cluster.by_id
-    return bool(group.unready()) or any(
-        topic.deleting or (topic.initializing and topic_id in visible)
-        for topic_id, topic in group.state_topics.items()
-    )
+    """Whether the group has unfinished initializations or deletions."""
+    return bool(pending_initializations(group) or pending_deletions(group))
 
 
-def begin_pending(group_id: str, groups: GroupRegistry, out: Outbox) -> StateChange:
-    """Resume unfinished deletions, or else initialize the partitions that are subscribed or were left unfinished."""
+def pending_initializations(group: ShareGroup) -> set[TopicIdPartition]:
+    """Return the partitions that are subscribed or were left unfinished, unless their topic's state is being deleted."""
+    wanted = dict(group.unready())
+    for topic_id, topic in group.state_topics.items():
+        if topic.deleting:
+            wanted.pop(topic_id, None)
+        elif topic.initializing and topic_id in group.cluster.by_id:
+            wanted[topic_id] = topic.initializing.union(wanted.get(topic_id, ()))
+    return {(topic_id, index) for topic_id, indexes in wanted.items() for index in indexes}
+
+
+def pending_deletions(group: ShareGroup) -> list[bytes]:
+    """Return the ids of the topics whose state is being deleted."""
+    return [topic_id for topic_id, topic in group.state_topics.items() if topic.deleting]
+
+
+def resume_initializations(group_id: str, groups: GroupRegistry, out: Outbox) -> StateChange:
+    """Initialize the pending partitions."""
     group = groups.share_group(group_id)
     forget_purged(group, out)
-    deleting = [topic_id for topic_id, topic in group.state_topics.items() if topic.deleting]
-    if deleting:
-        return _begin_deleting(group, deleting, out)
-    partitions = {(topic_id, index) for topic_id, found in group.unready().items() for index in found}
-    for topic_id, topic in group.state_topics.items():
-        partitions.update((topic_id, index) for index in topic.initializing)
-    return _begin_initializing(group, partitions, {}, out)
+    return _begin_initializing(group, pending_initializations(group), {}, out)
+
+
+def resume_deletions(group_id: str, groups: GroupRegistry, out: Outbox) -> StateChange:
+    """Continue the unfinished deletions."""
+    group = groups.share_group(group_id)
+    forget_purged(group, out)
+    return _begin_deleting(group, pending_deletions(group), out)
 
 
 def begin_repair(
