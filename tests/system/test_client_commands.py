@@ -337,6 +337,7 @@ def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> No
         assert ["jobs", "0", "1", "4", "1", "1"] in rows("groups", "describe", "queue")
         assert ["queue", "stable", "1", "1", "share"] in rows("describe", "jobs")
         assert "has 1 member (worker)" in shell.error("groups", "reset", "queue", "--to", "beginning")
+    assert "because it is a share group" in shell.error("consume", "jobs", "--group", "queue")
     assert "queue" in completed(shell, "strandline groups describe")
     assert ["jobs", "0", "1", "0"] in rows("groups", "reset", "queue", "--to", "beginning")
     assert json.loads(shell.out("groups", "list", "queue", "-o", "json"))["lag"] == 4

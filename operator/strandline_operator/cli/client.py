@@ -471,7 +471,9 @@ def is_end(partition: tuple[str, int], error: KafkaError) -> bool:
         Kafka.GROUP_AUTHORIZATION_FAILED,
     )
     if not error.retriable() and error.code() not in transient_codes:
-        raise click.ClickException(f"{partition[0]}-{partition[1]}: {explain(error)}")
+        # Errors of the group or the connection have no topic.
+        location = f"{partition[0]}-{partition[1]}: " if partition[0] else ""
+        raise click.ClickException(location + explain(error))
     return error.code() == Kafka._PARTITION_EOF
 
 

@@ -288,7 +288,7 @@ class _Reader:
                 if not self._follow and time.monotonic() - idle_since > RECORD_TIMEOUT_S:
                     raise NoResponseError(f"no response within {RECORD_TIMEOUT_S} s")
                 continue
-            topic_partition = (str(message.topic()), int(message.partition() or 0))
+            topic_partition = (message.topic() or "", int(message.partition() or 0))
             error = message.error()
             if error is not None:
                 self._handle_error(topic_partition, error, int(message.offset() or 0))
@@ -311,6 +311,11 @@ class _Reader:
 
         if self._commit and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
             raise click.ClickException(explain(error))
+        if error.code() == KafkaError.INCONSISTENT_GROUP_PROTOCOL:
+            raise click.ClickException(
+                "cannot join the group, because it is a share group or its members use another protocol or assignor; "
+                "choose another --group, or omit --group to read without one"
+            )
         if is_end(topic_partition, error):
             self._unfinished.discard(topic_partition)
             if self._commit and offset > 0:

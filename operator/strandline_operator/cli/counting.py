@@ -61,7 +61,7 @@ def _scan(
             raise NoResponseError(f"no response within {timeout_s} s")
         if message is None:
             continue
-        partition, offset = (str(message.topic()), int(message.partition() or 0)), int(message.offset() or 0)
+        partition, offset = (message.topic() or "", int(message.partition() or 0)), int(message.offset() or 0)
         error = message.error()
         if (error is not None and not is_end(partition, error)) or partition not in pending:
             continue

@@ -79,6 +79,15 @@ class _AllKinds(Kinds):
         generic = {"get": _get, "describe": _describe, "delete": _delete}[str(self.name)](kind)
         return generic if own is None else _UsersCommand(generic, own)
 
+    def unknown_message(self, word: str) -> str:
+        listed = get.resolve_name(word) if isinstance(get, Kinds) else None
+        if listed is None or listed in self.names():
+            return super().unknown_message(word)
+        return (
+            f"{self.name} does not support {listed}; its kinds are {', '.join(self.names())}. "
+            f"List {listed} with: strandline get {listed}"
+        )
+
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
         params = super()._default_params(ctx, args)
         return {"words": params["names"] or (), **params} if ctx.meta.get(_IN_NAMESPACE) else params

@@ -181,6 +181,8 @@ def test_habits_of_other_tools_reach_the_command_that_is_meant(
         ("get topisc", 'did you mean "topics"'),
         ("describe topik x", 'did you mean "topics"'),
         ("describe orders groups", "kinds are topics, groups, brokers, clusters"),
+        ("describe acl x", "describe does not support acls; its kinds are topics"),
+        ("delete clusterstate demo", "List clusterstates with: strandline get clusterstates"),
         ("get topics -o jsonpath={.items}", "pipe -o json into jq"),
         ("produce orders hello", "echo hello | strandline produce orders"),
         ("groups reset readers", "strandline groups reset readers --to beginning"),
