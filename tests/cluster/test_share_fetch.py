@@ -142,6 +142,22 @@ async def test_locks_expire_unless_renewed_and_the_last_expiry_archives(q):
     assert (counters.lock_expiries, counters.archived_at_limit) == (2, 1)
 
 
+def test_records_that_reach_the_delivery_limit_are_logged(tmp_path, caplog):
+    async def scenario():
+        async with queue(tmp_path, group_share_delivery_count_limit="2") as q:
+            await q.produce(3)
+            a = await q.worker()
+            for _ in range(2):
+                await a.fetch()
+                assert "delivery limit" not in caplog.text
+                assert await a.acknowledge(Ack(0, 2, RELEASE)) is NONE
+
+    run(scenario())
+    assert (
+        "share group 'g' drops offsets 0 to 2 of t-0, because they reached the delivery limit" in caplog.text
+    )
+
+
 @on_queue()
 async def test_acquisitions_leave_no_timers_behind(q):
     await q.produce(200)

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 from tests.harness.doubles.unavailable_store import BrokerStore
-from tests.harness.group_requests import ask, configure, coordinates, coordinator
+from tests.harness.group_requests import ConsumerMember, ask, configure, coordinates, coordinator
 from tests.harness.in_process import cluster, eventually, leads, now, run, running, until
 from tests.harness.share_client import (
     Ack,
@@ -151,6 +151,17 @@ def test_a_new_coordinator_completes_an_unfinished_change(tmp_path, store, api):
             assert len(shard.share_partitions()["g"]) == (0 if api is DELETE else 3)
 
     run(scenario())
+
+
+def test_a_heartbeat_for_a_consumer_group_is_logged_at_a_limited_rate(tmp_path, caplog):
+    async def scenario():
+        async with one_broker(tmp_path) as (_, _, client):
+            await ConsumerMember("a").beat(client)
+            for _ in range(40):
+                assert (await ShareMember("b").heartbeat(client)).error_code is ErrorCode.GROUP_ID_NOT_FOUND
+
+    run(scenario())
+    assert 0 < caplog.text.count("because the id belongs to a consumer group") < 40
 
 
 def test_only_initialized_partitions_are_assigned(tmp_path, store):

@@ -112,6 +112,19 @@ class ShareLifecycle:
         if group is not None and (lifecycle.has_pending(group) or self._needs_audit(group)):
             self._start_worker(group_id)
 
+    def warn_if_consumer_group(self, group_id: str, client_host: str) -> None:
+        """Log that a share consumer uses the id of a consumer group, because librdkafka hides the error message."""
+        try:
+            shard = self._groups.shard(group_id)
+        except KafkaError:
+            return  # the heartbeat has this error too
+        if shard.has_group(group_id) and not shard.is_share_group(group_id):
+            text = (
+                f"group {quoted(group_id)}: rejecting a share consumer from {client_host}, because the id belongs to "
+                "a consumer group; use another group id, or delete the group"
+            )
+            self._log.log(logging.WARNING, "group-type", text)
+
     def submit(self, group_id: str, ticket: Ticket, request: Callable[[], Awaitable[Body]]) -> None:
         """Run `request` when the group has no other change in progress, and respond with its result or its KafkaError.
 

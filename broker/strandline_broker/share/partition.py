@@ -138,14 +138,24 @@ class SharePartition:
     """Decides which records each member gets, and what the share coordinator must store."""
 
     def __init__(
-        self, stored: ShareState, *, delivery_limit: int, max_in_flight: int, counters: DeliveryCounters
+        self,
+        stored: ShareState,
+        *,
+        delivery_limit: int,
+        max_in_flight: int,
+        counters: DeliveryCounters,
+        on_limit: Callable[[int, int], None] | None = None,
     ) -> None:
-        """Continue from a stored state, which must have a start offset."""
+        """Continue from a stored state, which must have a start offset.
+
+        `on_limit` gets the first and the last offset of each range that is archived at the delivery limit.
+        """
         self._state_epoch, self._generation = stored.state_epoch, stored.generation
         self._delivery_limit = delivery_limit
         self._isolate_from = max(2, math.ceil(delivery_limit / 2))
         self._max_in_flight = max_in_flight
         self._counters = counters
+        self._on_limit = on_limit
         self.start_offset = self.end_offset = stored.start_offset
         self._ranges: list[_Range] = []
         for first, last, state, delivery_count in stored.batches:
@@ -318,6 +328,8 @@ class SharePartition:
         state = self._state_after(kind, entry)
         if state is not _STATE_AFTER[kind]:
             self._counters.archived_at_limit += entry.end - entry.first
+            if self._on_limit is not None:
+                self._on_limit(entry.first, entry.end - 1)
         self._change(entry, state)
 
     def _change(self, entry: _Range, state: DeliveryState) -> None:

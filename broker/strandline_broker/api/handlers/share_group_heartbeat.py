@@ -48,5 +48,6 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         lambda shard, now_ms: shard.share_heartbeat(ticket, heartbeat, now_ms),
         lambda limits, shard: limits.reserve_share_member(shard, heartbeat),
     )
+    broker.groups.share_lifecycle.warn_if_consumer_group(heartbeat.group_id, heartbeat.client_host)
     broker.groups.share_lifecycle.resume(heartbeat.group_id)
     return ticket

@@ -284,6 +284,13 @@ class SharePartitionLeader:
             self._expire_locks_by(following)
         self._proceed()
 
+    def _log_dropped(self, first: int, last: int) -> None:
+        text = (
+            f"share group {quoted(self.key.group_id)} drops offsets {first} to {last} of "
+            f"{self.partition.topic}-{self.partition.index}, because they reached the delivery limit"
+        )
+        self._env.log.log(logging.WARNING, "delivery-limit", text)
+
     # -- calls to the share coordinator --------------------------------------------------------------------------------
 
     def _proceed(self) -> None:
@@ -330,6 +337,7 @@ class SharePartitionLeader:
             delivery_limit=env.config.group_share_delivery_count_limit,
             max_in_flight=env.config.group_share_partition_max_record_locks,
             counters=env.counters,
+            on_limit=self._log_dropped,
         )
         self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
 
