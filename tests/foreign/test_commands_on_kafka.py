@@ -95,6 +95,20 @@ def test_share_groups_are_created_described_reset_and_deleted(run, server):
     assert "there is no group workers" in run("groups describe workers", status=1)
 
 
+def test_group_configs_are_set_described_and_removed(run, server):
+    run(
+        "groups alter tuned --config share.auto.offset.reset=earliest --config share.record.lock.duration.ms=45s"
+    )
+    wait_for(lambda: "=45000" in invoke("groups", "describe", "tuned", STRANDLINE_SERVER=server).stdout)
+    run("groups alter tuned --config share.isolation.level=committed", status=1)
+    run("produce tuning", "1\n")
+    run("groups reset tuned --type share --topic tuning --to end")
+    run("groups alter tuned --unset share.record.lock.duration.ms")
+    wait_for(
+        lambda: run("groups describe tuned -o json")["config"] == {"share.auto.offset.reset": "earliest"}
+    )
+
+
 def test_acls_quotas_and_users_are_created_listed_and_deleted(run):
     run("acls create --allow-principal alice --operation read --topic shop. --resource-pattern-type prefixed")
     wait_for(lambda: "User:alice" in run("acls --topic shop.orders"))

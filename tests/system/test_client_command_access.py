@@ -24,7 +24,7 @@ USERS = {
     "writer": [("topic", "plain", "Write")],
     "member": [("topic", "plain", "Read"), ("group", "own", "Read")],
     "watcher": [("topic", "plain", "Describe"), ("group", "own", "Describe")],
-    "tuner": [("topic", "plain", "AlterConfigs")],
+    "tuner": [("topic", "plain", "AlterConfigs"), ("group", "own", "AlterConfigs")],
     "owner": [("topic", "new", "Create"), ("topic", "new", "Delete"), ("group", "own", "Delete")],
 }
 
@@ -146,10 +146,12 @@ def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup:
     assert run("member", "consume plain --group own -n 1") == "a\n"
     for user in ("member", "watcher"):
         assert json.loads(run(user, "groups list own -o json"))["lag"] == 2
-    assert json.loads(run("watcher", "groups describe own -o json"))["partitions"][0]["lag"] == 2
+    described = json.loads(run("watcher", "groups describe own -o json"))
+    assert (described["partitions"][0]["lag"], described["config"]) == (2, None)
     assert json.loads(run("watcher", "topics describe plain -o json"))["partitions"][0]["end"] == 3
     run("member", "groups reset own --to -1")
     run("tuner", "topics alter plain --config retention.ms=30d")
+    run("tuner", "groups alter own --unset share.isolation.level")
     for line in ("topics create new", "topics delete new", "groups delete own"):
         run("owner", line)
     run("member", "groups reset own --type share --topic plain --to 1")

@@ -20,6 +20,7 @@ from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.share_workers import holding_first_record
+from tests.harness.waiting import wait_for
 
 from strandline_operator.cli.admin import topics as admin_topics
 from strandline_operator.cli.client import UnknownTopicError
@@ -345,6 +346,25 @@ def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> No
     assert rows("groups", "describe", "queue") == [["share", "group", "queue:", "empty,", "0", "members"]]
     shell.out("groups", "delete", "queue")
     assert "there is no group queue" in shell.error("groups", "describe", "queue")
+
+
+def test_group_configs_are_set_shown_and_removed_before_and_after_the_group_exists(shell: Shell) -> None:
+    reset, lock = "share.auto.offset.reset", "share.record.lock.duration.ms"
+
+    def described() -> tuple[str, dict[str, str]]:
+        group = json.loads(shell.out("groups", "describe", "tuned", "-o", "json"))
+        return group["state"], group["config"]
+
+    shell.out("groups", "alter", "tuned", "--config", f"{reset}=earliest", "--config", f"{lock}=45s")
+    assert lock in shell.error("groups", "alter", "tuned", "--unset", reset, "--config", f"{lock}=1")
+    wait_for(lambda: shell.run("groups", "describe", "tuned").exit_code == 0)
+    assert described() == ("dead", {reset: "earliest", lock: "45000"})
+    shell.out("produce", "tuning", text=b"1\n")
+    shell.out("groups", "reset", "tuned", "--type", "share", "--topic", "tuning", "--to", "end")
+    removed = shell.run("groups", "alter", "tuned", "--unset", lock, "--unset", "share.auto.ofset.reset")
+    assert f'does not set share.auto.ofset.reset (did you mean "{reset}"?)' in removed.stderr
+    wait_for(lambda: described() == ("empty", {reset: "earliest"}))
+    assert shell.out("groups", "describe", "tuned").endswith(f"\n{reset}=earliest\n")
 
 
 def test_a_login_comes_from_a_file_and_never_from_the_command_line(shell: Shell) -> None:

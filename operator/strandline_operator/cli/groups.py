@@ -1,15 +1,17 @@
-"""`strandline groups`: lists, describes and deletes consumer groups and share groups, and resets their offsets."""
+"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and resets their offsets."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from strandline_operator.cli.admin.all_groups import AllGroups
+from strandline_operator.cli.admin.group_configs import alter_configs, describe_configs
 from strandline_operator.cli.admin.groups import DEAD, SHARE, Group, GroupListing, Offsets, no_group
 from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import (
@@ -21,9 +23,11 @@ from strandline_operator.cli.client import (
     names_of,
     result_of,
 )
+from strandline_operator.cli.config_options import config_option, parse_assignments, unset_option
 from strandline_operator.cli.counting import locate
 from strandline_operator.cli.denials import needs
 from strandline_operator.cli.output import (
+    NAME,
     WIDE,
     output_option,
     plural,
@@ -41,7 +45,7 @@ if TYPE_CHECKING:
 
 @click.group(cls=Commands, default="list")
 def groups() -> None:
-    """Show consumer groups and share groups with their lag, reset offsets, or delete groups.
+    """Show consumer groups and share groups with their lag, change their configs, reset offsets, or delete groups.
 
     Without a subcommand this lists groups, with the options of `list`: strandline groups -o json.
     """
@@ -104,15 +108,34 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 @output_option
 @cluster_options
 def describe(names: Sequence[str], output: str, target: Target) -> None:
-    """Show the offset, lag and consumers of each partition, for all groups or the named groups."""
-    _, cluster = _connect(target)
+    """Show the offset, lag and consumers of each partition, for all groups or the named groups.
+
+    The configs that a group sets come last. A named group that does not exist is shown if it has configs.
+    """
+    admin, cluster = _connect(target)
     listed = names or sorted(_listings(cluster))
-    found = [_described(cluster, cluster.find(name)) for name in listed]
+    existing = {name: cluster.get(name) for name in listed}
+    configs, omitted = describe_configs(admin, listed)
+    found: list[dict[str, Any]] = []
+    for name, described in existing.items():
+        if described is None and not configs.get(name):
+            raise no_group(name, cluster.list_consuming()[0])
+        found.append(_described(cluster, name, described) | {"config": configs.get(name)})
+    if output != NAME:
+        for reason, count in Counter(omitted.values()).items():
+            warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
     for group in found:
-        (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
+        if existing[group["group"]] is None:
+            click.echo(
+                f"group {printable(group['group'])}: does not exist; its configs apply once it is created"
+            )
+        else:
+            (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
+        for key, value in (group["config"] or {}).items():
+            click.echo(printable(f"{key}={value}"))
 
 
 def _print_consumer_group(group: dict[str, Any]) -> None:
@@ -156,7 +179,9 @@ def _listings(cluster: AllGroups) -> dict[str, GroupListing]:
     return found
 
 
-def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
+def _described(cluster: AllGroups, name: str, group: Group | None) -> dict[str, Any]:
+    if group is None:
+        return {"group": name, "type": "unknown", "state": DEAD, "members": 0, "partitions": []}
     is_share = group.type == SHARE
     partitions = []
     for progress in cluster.partition_lags(group):
@@ -190,6 +215,50 @@ def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
         "partitions": partitions,
         **({"consumers": consumers} if is_share else {}),
     }
+
+
+@groups.command()
+@names_argument("group", required=True)
+@config_option("Group config, such as share.auto.offset.reset=earliest.")
+@unset_option
+@cluster_options
+@needs(group="AlterConfigs")
+def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str], target: Target) -> None:
+    """Set or remove group configs. Other configs of the groups stay, and `describe` shows them.
+
+    A group need not exist yet. Set share.auto.offset.reset before a share group's first consumer starts, because it
+    applies only to partitions without a start offset.
+    """
+    wanted = {**parse_assignments(assignments), **dict.fromkeys(key.strip() for key in unset)}
+    if not wanted:
+        raise click.UsageError(
+            f"no change given; for example: strandline groups alter {names[0]} --config share.auto.offset.reset=earliest"
+        )
+    if "" in names or "" in wanted:
+        raise click.UsageError(f"the name of a {'group' if '' in names else 'config'} must not be empty")
+    admin = target.admin()
+    # All groups are validated first, so that a rejected command changes nothing.
+    failures = alter_configs(admin, names, wanted, validate_only=True)
+    if not failures:
+        _warn_about_absent_configs(admin, names, [key for key, value in wanted.items() if value is None])
+        failures = alter_configs(admin, names, wanted, validate_only=False)
+        for name in names:
+            if name not in failures:
+                click.echo(f"group/{printable(name)} configured")
+    if failures:
+        raise click.ClickException("\n".join(f"group {name}: {error}" for name, error in failures.items()))
+
+
+def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed: Sequence[str]) -> None:
+    """Brokers accept the removal of any key, so a misspelled one would go unnoticed."""
+    from strandline_operator.validation.schema import did_you_mean
+
+    # AlterConfigs implies DescribeConfigs.
+    configs, _ = describe_configs(admin, names if removed else (), check_permission=False)
+    for name, config in configs.items():
+        for key in removed:
+            if key not in config:
+                warn(f"group {name} does not set {key}{did_you_mean(key, config)}")
 
 
 class _Reset(NamedTuple):

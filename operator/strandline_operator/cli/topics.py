@@ -6,8 +6,7 @@ available while brokers are stopped. `undelete` always uses the store. Everythin
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +24,12 @@ from strandline_operator.cli.client import (
     names_argument,
     no_topic,
     result_of,
+)
+from strandline_operator.cli.config_options import (
+    config_option,
+    incremental_changes,
+    parse_assignments,
+    unset_option,
 )
 from strandline_operator.cli.denials import needs
 from strandline_operator.cli.layout import DataDir
@@ -49,7 +54,6 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.model import Object, PartitionSet
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
-Command = Callable[..., Any]
 _MAX_COUNTED_PARTITIONS = 1_000
 _COUNT_TIMEOUT_S = 3.0
 """A list must not wait long for a broker, because people use it to find out what is wrong."""
@@ -316,41 +320,7 @@ def _cell(value: Any) -> str:
 # -- changes ----------------------------------------------------------------------------------------------------------
 
 
-def _config_option(command: Command) -> Command:
-    return click.option(
-        "-c",
-        "--config",
-        "assignments",
-        cls=Option,
-        aliases=("--set",),
-        multiple=True,
-        metavar="KEY=VALUE",
-        help="Topic setting, such as retention.ms=7d. Repeatable.",
-    )(command)
-
-
-def _settings(assignments: Sequence[str]) -> dict[str, str]:
-    config = {}
-    for assignment in assignments:
-        key, equals, value = assignment.partition("=")
-        if not equals:
-            raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
-        config[key.strip()] = _in_base_unit(key.strip(), value.strip())
-    return config
-
-
-def _in_base_unit(key: str, text: str) -> str:
-    """Convert a value such as `7 days` or `1GiB` to the number that every cluster accepts. Other text is unchanged."""
-    from strandline_broker.cluster.topic_config import Unit, parse_whole_number
-
-    unit = Unit.of(key)
-    short = re.sub(
-        r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
-    )
-    try:
-        return text if unit is Unit.NOTHING else str(parse_whole_number(short, unit))
-    except ValueError:
-        return text  # The broker's error names the valid forms.
+_config_option = config_option("Topic setting, such as retention.ms=7d.")
 
 
 @topics.command()
@@ -379,7 +349,7 @@ def create(
     """Create topics."""
     from confluent_kafka.admin import NewTopic  # type: ignore[attr-defined]
 
-    config = _settings(assignments)
+    config = parse_assignments(assignments)
     wanted = [
         NewTopic(name, num_partitions=partitions or -1, replication_factor=replicas or -1, config=config)
         for name in names
@@ -393,14 +363,7 @@ def create(
     "-p", "--partitions", type=click.IntRange(1), help="New number of partitions. It can only increase."
 )
 @_config_option
-@click.option(
-    "--unset",
-    cls=Option,
-    aliases=("--delete-config",),
-    multiple=True,
-    metavar="KEY",
-    help="Setting to reset to its default. Repeatable.",
-)
+@unset_option
 @cluster_options
 @needs(topic="AlterConfigs (Alter for --partitions)")
 def alter(
@@ -411,18 +374,10 @@ def alter(
     target: Target,
 ) -> None:
     """Change settings of topics, or add partitions. If a manifest declares the topic, change the manifest instead."""
-    from confluent_kafka.admin import (  # type: ignore[attr-defined]
-        AlterConfigOpType,
-        ConfigEntry,
-        ConfigResource,
-        NewPartitions,
-    )
+    from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
 
-    wanted = {**_settings(assignments), **dict.fromkeys(unset)}
-    kinds = (AlterConfigOpType.SET, AlterConfigOpType.DELETE)
-    changes = [
-        ConfigEntry(key, value, incremental_operation=kinds[value is None]) for key, value in wanted.items()
-    ]
+    wanted = {**parse_assignments(assignments), **dict.fromkeys(unset)}
+    changes = incremental_changes(wanted)
     if not changes and not partitions:
         raise click.UsageError(
             f"no change given; for example: strandline topics alter {names[0]} --config retention.ms=7d"

@@ -219,9 +219,9 @@ def create() -> None:
     """Create topics, as `topics create` does."""
 
 
-@click.group(cls=Kinds, table={"topics": "Topics.", "quotas": "Client quotas."})
+@click.group(cls=Kinds, table={"topics": "Topics.", "groups": "Group configs.", "quotas": "Client quotas."})
 def alter() -> None:
-    """Change topics, as `topics alter` does."""
+    """Change topics, group configs or quotas, as `topics alter`, `groups alter` and `quotas alter` do."""
 
 
 @click.group(cls=Kinds, table={"topics": "Topics."})
