@@ -11,6 +11,7 @@ import base64
 import contextlib
 import json
 import os
+import shlex
 import sys
 import tempfile
 from pathlib import Path
@@ -53,7 +54,7 @@ from strandline_operator.cli.output import output_option, print_object, printabl
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
 _MAX_INPUT_BYTES = 1 << 16
 _REMOVAL = "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
@@ -181,24 +182,34 @@ def remove(name: str, file: Path | None, target: Target) -> None:
     """Remove a user. Strandline's brokers close the user's connections within seconds."""
     if _uses_api(target, file):
         with python_client.connect(target) as admin:
-            mechanisms = remote.list_users(admin).get(name)
+            known = remote.list_users(admin)
+            mechanisms = known.get(name)
             if not mechanisms:
-                raise click.ClickException(f"there is no user {name!r}")
+                raise _no_user(name, known)
             warn(_REMOVAL.format(name=name))
             remote.delete_credentials(admin, name, mechanisms)
         click.echo(f"removed {name}")
         return
     if file is None:
         if not asyncio.run(_change_cluster(target.data_dir, name, None)):
-            raise click.ClickException(f"there is no user {name!r}")
+            raise _no_user(name, asyncio.run(_read_cluster(target.data_dir)))
         click.echo(f"removed {name}")
         return
     document = _read(file)
     if document["users"].pop(name, None) is None:
-        raise click.ClickException(f"there is no user {name!r} in {file}")
+        raise _no_user(name, document["users"], file)
     warn(_REMOVAL.format(name=name))
     _write(file, document)
     click.echo(f"removed {name} from {file}")
+
+
+def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
+    from strandline_operator.validation.schema import did_you_mean
+
+    location, option = (f" in {file}", f" --file {shlex.quote(str(file))}") if file else ("", "")
+    return click.ClickException(
+        f"there is no user {name!r}{location}{did_you_mean(name, known)}; list them with: strandline users{option}"
+    )
 
 
 @users.command("list")

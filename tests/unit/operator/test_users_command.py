@@ -98,7 +98,7 @@ def test_equal_passwords_give_different_stored_keys(tmp_path: Path) -> None:
         (("add", "a\u00adlice", "--password-stdin"), "geheim", "the name is not in the form"),
         (("add", "alice", "--password-stdin", "--iterations", "100"), "geheim", "4096<=x"),
         (("add", "alice", "--password-stdin", "--mechanism", "PLAIN"), "geheim", "SCRAM-SHA-256"),
-        (("remove", "alice"), None, "there is no user 'alice'"),
+        (("remove", "alice"), None, "; list them with: strandline users --file "),
     ],
 )
 def test_invalid_commands_are_rejected_and_write_nothing(
