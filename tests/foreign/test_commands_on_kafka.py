@@ -99,7 +99,7 @@ def test_group_configs_are_set_described_and_removed(run, server):
     run(
         "groups alter tuned --config share.auto.offset.reset=earliest --config share.record.lock.duration.ms=45s"
     )
-    wait_for(lambda: "=45000" in invoke("groups", "describe", "tuned", STRANDLINE_SERVER=server).stdout)
+    wait_for(lambda: "=45000" in invoke("groups", "describe", "tuned", STRANDLINE_SERVER=server).stderr)
     run("groups alter tuned --config share.isolation.level=committed", status=1)
     run("produce tuning", "1\n")
     run("groups reset tuned --type share --topic tuning --to end")

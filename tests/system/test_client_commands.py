@@ -357,8 +357,7 @@ def test_group_configs_are_set_shown_and_removed_before_and_after_the_group_exis
 
     shell.out("groups", "alter", "tuned", "--config", f"{reset}=earliest", "--config", f"{lock}=45s")
     assert lock in shell.error("groups", "alter", "tuned", "--unset", reset, "--config", f"{lock}=1")
-    wait_for(lambda: shell.run("groups", "describe", "tuned").exit_code == 0)
-    assert described() == ("dead", {reset: "earliest", lock: "45000"})
+    wait_for(lambda: f"{reset}=earliest, {lock}=45000" in shell.error("groups", "describe", "tuned"))
     shell.out("produce", "tuning", text=b"1\n")
     shell.out("groups", "reset", "tuned", "--type", "share", "--topic", "tuning", "--to", "end")
     removed = shell.run("groups", "alter", "tuned", "--unset", lock, "--unset", "share.auto.ofset.reset")

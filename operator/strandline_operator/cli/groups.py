@@ -110,7 +110,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 def describe(names: Sequence[str], output: str, target: Target) -> None:
     """Show the offset, lag and consumers of each partition, for all groups or the named groups.
 
-    The configs that a group sets come last. A named group that does not exist is shown if it has configs.
+    The configs that a group sets come last. If a named group does not exist, the error lists its configs.
     """
     admin, cluster = _connect(target)
     listed = names or sorted(_listings(cluster))
@@ -118,9 +118,14 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     configs, omitted = describe_configs(admin, listed)
     found: list[dict[str, Any]] = []
     for name, described in existing.items():
-        if described is None and not configs.get(name):
+        if described is None and configs.get(name):
+            pairs = ", ".join(f"{key}={value}" for key, value in configs[name].items())
+            raise click.ClickException(
+                printable(f"there is no group {name}; its configs apply once it is created: {pairs}")
+            )
+        if described is None:
             raise no_group(name, cluster.list_consuming()[0])
-        found.append(_described(cluster, name, described) | {"config": configs.get(name)})
+        found.append(_described(cluster, described) | {"config": configs.get(name)})
     if output != NAME:
         for reason, count in Counter(omitted.values()).items():
             warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
@@ -128,12 +133,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
     for group in found:
-        if existing[group["group"]] is None:
-            click.echo(
-                f"group {printable(group['group'])}: does not exist; its configs apply once it is created"
-            )
-        else:
-            (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
+        (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
         for key, value in (group["config"] or {}).items():
             click.echo(printable(f"{key}={value}"))
 
@@ -179,9 +179,7 @@ def _listings(cluster: AllGroups) -> dict[str, GroupListing]:
     return found
 
 
-def _described(cluster: AllGroups, name: str, group: Group | None) -> dict[str, Any]:
-    if group is None:
-        return {"group": name, "type": "unknown", "state": DEAD, "members": 0, "partitions": []}
+def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
     is_share = group.type == SHARE
     partitions = []
     for progress in cluster.partition_lags(group):
