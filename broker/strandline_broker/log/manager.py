@@ -168,8 +168,13 @@ class LogManager:
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
         self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
         self.spares.remove_all()
-        # A killed process may have left unsynced names in any directory.
-        names_synced = not self.clean_start and len(present) >= SYNC_TOGETHER_FROM_LOGS
+        # A killed process may have left unsynced names in any directory. On the system disk, as with `strandline dev`,
+        # one sync for all would also flush the logs of the brokers that are taking over, and stall their appends.
+        names_synced = (
+            not self.clean_start
+            and len(present) >= SYNC_TOGETHER_FROM_LOGS
+            and not self._disk.is_system_disk()
+        )
         if names_synced:
             self._disk.sync_all()
         for name, key in keys.items():

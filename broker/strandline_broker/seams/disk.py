@@ -124,6 +124,10 @@ class Disk(Protocol):
         """Make the names in a directory durable. Raises DiskError."""
         ...
 
+    def is_system_disk(self) -> bool:
+        """Return whether the root is on the root file system, which other programs share, instead of a volume."""
+        ...
+
     def sync_all(self) -> None:
         """Make all contents and names on the file system durable. Raises DiskError."""
         ...

@@ -285,6 +285,13 @@ class LocalDisk:
         except OSError as error:
             raise _disk_error(error, path) from error
 
+    def is_system_disk(self) -> bool:
+        """See `disk.Disk.is_system_disk`."""
+        try:
+            return Path(self._root).stat().st_dev == Path("/").stat().st_dev
+        except OSError as error:
+            raise _disk_error(error, self._root) from error
+
     def sync_all(self) -> None:
         """Make all contents and names on the file system durable."""
         if _syncfs is None:

@@ -560,6 +560,10 @@ class SimDisk:
             raise _error(errno.ENOENT, path) from None
         self._journal.settle(directory)
 
+    def is_system_disk(self) -> bool:
+        """Return False, as for a broker's own volume."""
+        return False
+
     def sync_all(self) -> None:
         """Make all contents and names durable."""
         self._step("sync_all", "")

@@ -78,6 +78,16 @@ def test_a_start_after_a_kill():
     assert syncs.total() < 10
 
 
+def test_a_start_after_a_kill_does_not_sync_a_file_system_that_others_share(monkeypatch):
+    monkeypatch.setattr(SimDisk, "is_system_disk", lambda _: True)
+    disk = SimDisk()
+    write_to_all(opened(disk), epoch=0)
+    disk = disk.kill()
+    syncs = count_syncs(disk)
+    opened(disk)
+    assert (syncs["sync_all"], syncs["sync_dir"] >= PARTITIONS) == (0, True)
+
+
 def test_a_write_error_fails_only_its_own_log():
     disk = SimDisk()
     logs = opened(disk)
