@@ -58,25 +58,26 @@ def measure(system: System, workspace: Workspace) -> Values:
     with workspace.three_brokers(system) as cluster:
         assert isinstance(cluster, StrandlineCluster)
         started_at = time.monotonic()
-        for first in range(0, len(names), _TOPICS_AT_ONCE):
-            _create(cluster, names[first : first + _TOPICS_AT_ONCE], PER_TOPIC)
-        _await_first_sweep(cluster, started_at)
+        fill(cluster, names)
+        await_first_sweep(cluster, started_at)
         writer = Writer(cluster, names)
         writer.write()
-        _settle(cluster)
-        idle = _idle(cluster, workspace.scaled(_IDLE_S))
-        new = _new_topics(cluster)
+        settle(cluster)
+        idle = idle_cpu(cluster, workspace.scaled(_IDLE_S))
+        new = new_topics_cpu(cluster, "new", idle)
         failovers = [_kill(cluster, writer, broker) for broker in range(BROKERS)]
         began = time.monotonic()
         cluster.restart()
         writer.write()
-        values = medians(failovers) | {
-            "restart_s": time.monotonic() - began,
-            "idle_broker_percent": 100 * max(idle.brokers),
-            "idle_controller_percent": 100 * idle.controller,
-            "new_topic_ms": 1000 * (new.total - idle.total * new.at) / NEW_TOPICS,
-            "new_topic_controller_ms": 1000 * (new.controller - idle.controller * new.at) / NEW_TOPICS,
-        }
+        values = (
+            medians(failovers)
+            | new
+            | {
+                "restart_s": time.monotonic() - began,
+                "idle_broker_percent": 100 * max(idle.brokers),
+                "idle_controller_percent": 100 * idle.controller,
+            }
+        )
     # A negative cost means that background work ended between the idle measurement and the new topics.
     return {key: value for key, value in values.items() if value >= 0}
 
@@ -130,6 +131,12 @@ class Writer:
         return written
 
 
+def fill(cluster: StrandlineCluster, names: Sequence[str]) -> None:
+    """Create topics of `PER_TOPIC` partitions."""
+    for first in range(0, len(names), _TOPICS_AT_ONCE):
+        _create(cluster, names[first : first + _TOPICS_AT_ONCE], PER_TOPIC)
+
+
 def _create(cluster: StrandlineCluster, names: Sequence[str], partitions: int) -> None:
     admin = AdminClient(
         {"bootstrap.servers": cluster.bootstrap, "log_level": 0, "socket.timeout.ms": 300_000}
@@ -141,16 +148,16 @@ def _create(cluster: StrandlineCluster, names: Sequence[str], partitions: int) -
         made.result()
 
 
-def _await_first_sweep(cluster: StrandlineCluster, started_at: float) -> None:
+def await_first_sweep(cluster: StrandlineCluster, started_at: float) -> None:
     """Wait until brokers that were running at `started_at` have finished their first retention check.
 
     That check syncs every changed log. It must not fall into a measurement, which would depend on how fast the setup was.
     """
     time.sleep(max(0, started_at + MAX_FIRST_DELAY_S - time.monotonic()))
-    _settle(cluster)
+    settle(cluster)
 
 
-def _settle(cluster: StrandlineCluster) -> None:
+def settle(cluster: StrandlineCluster) -> None:
     """Wait until no process is busy."""
     deadline = time.monotonic() + _TIMEOUT_S
     before = _cpu(cluster)
@@ -167,7 +174,7 @@ def _settle(cluster: StrandlineCluster) -> None:
     raise LoadError(f"processes are still busy after {_TIMEOUT_S} s")
 
 
-def _idle(cluster: StrandlineCluster, seconds: int) -> _Cpu:
+def idle_cpu(cluster: StrandlineCluster, seconds: int) -> _Cpu:
     """Return the CPU seconds per second without any client."""
     before = _cpu(cluster)
     time.sleep(seconds)
@@ -175,12 +182,17 @@ def _idle(cluster: StrandlineCluster, seconds: int) -> _Cpu:
     return _Cpu(tuple(one / used.at for one in used.brokers), used.controller / used.at, 1.0)
 
 
-def _new_topics(cluster: StrandlineCluster) -> _Cpu:
+def new_topics_cpu(cluster: StrandlineCluster, prefix: str, idle: _Cpu) -> Values:
+    """Return the CPU cost of a new topic, without the `idle` CPU."""
     before = _cpu(cluster)
     for number in range(NEW_TOPICS):
-        _create(cluster, [f"new-{number}"], 1)
+        _create(cluster, [f"{prefix}-{number}"], 1)
     time.sleep(_SETTLED_S)  # Status updates and first fetches are part of the cost.
-    return _since(before, _cpu(cluster))
+    new = _since(before, _cpu(cluster))
+    return {
+        "new_topic_ms": 1000 * (new.total - idle.total * new.at) / NEW_TOPICS,
+        "new_topic_controller_ms": 1000 * (new.controller - idle.controller * new.at) / NEW_TOPICS,
+    }
 
 
 def _since(before: _Cpu, now: _Cpu) -> _Cpu:
@@ -191,8 +203,8 @@ def _since(before: _Cpu, now: _Cpu) -> _Cpu:
     )
 
 
-def _kill(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
-    """Kill a broker, time the failover, and wait until the cluster has recovered."""
+def fail_over(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
+    """Kill a broker, and time the failover. The broker's next process is running on return."""
     pid = cluster.pids_of(broker)[0]
     cpu_before_s, began = processes.machine_cpu_s(), time.monotonic()
     os.kill(pid, signal.SIGKILL)
@@ -202,8 +214,14 @@ def _kill(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
         "failover_cpu_s": processes.machine_cpu_s() - cpu_before_s,
     }
     cluster.await_another_process(broker, pid)
+    return values
+
+
+def _kill(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
+    """Time a failover, and wait until the cluster has recovered."""
+    values = fail_over(cluster, writer, broker)
     await_full(cluster)
-    _await_first_sweep(cluster, time.monotonic())
+    await_first_sweep(cluster, time.monotonic())
     writer.write()
     return values
 
