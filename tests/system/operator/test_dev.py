@@ -484,7 +484,7 @@ def test_topics_have_the_names_that_clients_use_and_none_is_hidden(tmp_path: Pat
             row.split()[0]: row for row in strandline("topics", "--data-dir", str(data))[1].splitlines()[1:]
         }
         assert set(rows) == {"user_events", "orders", "greedy"}
-        assert re.match(r"orders +True +2 +1 +0 +0 +its Topic object is gone; apply it again", rows["orders"])
+        assert re.match(r"orders +True +2 +1 +0 +0 +- +its Topic object is gone; apply it", rows["orders"])
         assert re.match("greedy +False ", rows["greedy"])
         assert "broker" in rows["greedy"], "the reason"
         again = tmp_path / "again.yaml"
