@@ -213,8 +213,11 @@ class Restore(Feature):
     ) -> list[Finding]:
         """Describe the start offsets in the restored cluster, and compare them with the snapshot and the last flush."""
         logs = {(label.partition("#")[0], index): (label, index) for label, index in self._expected}
+        # The epoch starts at the end of the restored records, before any marker that ends an open transaction.
         ends = {
-            log: found.log.end_offset for name, log in logs.items() if (found := broker.replicas.find(*name))
+            log: found.log.epochs.entries[-1][1]
+            for name, log in logs.items()
+            if (found := broker.replicas.find(*name))
         }
         restored = {}
         for group in (report.group for report in plan.share_groups if report.restored):

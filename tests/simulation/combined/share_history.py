@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from tests.harness.share_client import ACCEPT, GAP, REJECT, RELEASE, RENEW
 from tests.simulation.combined.history import Outcome
 
+from strandline_broker.log.epochs import LeaderEpochs
+
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
     from tests.simulation.combined.history import GroupPartition, History, Seen
@@ -104,7 +106,7 @@ class ShareHistory:
         """In the order of acquisition."""
         self.resets: dict[TopicPartition, Reset] = {}
         self.elections: dict[Election, int] = {}
-        """The log end offset of each new leader."""
+        """The offset from which each new leader lacks the records of its predecessor."""
 
     def _is_reset_between(self, first: Delivery, second: Delivery) -> bool:
         reset = self.resets.get(first.log)
@@ -181,6 +183,16 @@ class ShareHistory:
                     "record skipped",
                     f"{record} was neither acknowledged nor delivered {DELIVERY_LIMIT} times",
                 )
+
+
+def divergence(former: list[tuple[int, int]], new: list[tuple[int, int]]) -> int:
+    """Return the offset from which a new leader lacks its predecessor's records. Both lists are (epoch, start offset).
+
+    That is below its log end if it has records of its own from an earlier epoch.
+    """
+    before, after = LeaderEpochs(former), LeaderEpochs(new)
+    starts = sorted(start for _, start in (*former, *new))
+    return next((start for start in starts if before.epoch_of(start) != after.epoch_of(start)), new[-1][1])
 
 
 def required_records(log: TopicPartition, records: Iterable[Seen], *, compacted: bool) -> list[Required]:

@@ -19,6 +19,7 @@ from tests.simulation.combined.share_history import (
     Election,
     Required,
     Reset,
+    divergence,
     required_records,
 )
 from tests.simulation.combined.share_workers import (
@@ -85,6 +86,8 @@ class Shares(Feature):
         super().__init__(world)
         self._group: ShareGroup | None = None
         self._flush_at_end = False
+        self._epochs: dict[TopicPartition, list[tuple[int, int]]] = {}
+        """The leader epochs in the log of each partition's last leader."""
         self._side_records: dict[TopicPartition, list[Required]] = {}
 
     @staticmethod
@@ -115,7 +118,10 @@ class Shares(Feature):
             lead(partition, *arguments, **keywords)
             if partition.topic in self.journal.unclean and self._group is not None:
                 log, elections = (partition.topic, partition.index), self._group.history.elections
-                elections.setdefault(Election(log, partition.leader_epoch), partition.log.end_offset)
+                election, epochs = Election(log, partition.leader_epoch), partition.log.epochs.entries
+                if election not in elections:
+                    elections[election] = divergence(self._epochs.get(log, epochs), epochs)
+                    self._epochs[log] = epochs
 
         return [(Partition, "lead", observed_lead), (SharePartitionLeader, "acquire", observed_acquire)]
 

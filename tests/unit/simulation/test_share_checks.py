@@ -17,6 +17,7 @@ from tests.simulation.combined.share_history import (
     Session,
     ShareHistory,
     check_restored_start_offsets,
+    divergence,
     required_records,
 )
 
@@ -152,3 +153,8 @@ def test_a_compacted_log_requires_the_last_value_of_each_key():
 def test_a_restored_start_offset_comes_from_the_snapshot(restored, snapshot, flushed, expected):
     offsets = ({} if offset is None else {("g", LOG): offset} for offset in (restored, snapshot, flushed))
     assert rules(check_restored_start_offsets(*offsets, {LOG: 10})) == expected
+
+
+def test_a_returning_leader_diverges_below_its_log_end():
+    assert divergence([(0, 0), (1, 14)], [(0, 0), (2, 23)]) == 14
+    assert divergence([(0, 0)], [(0, 0), (1, 23)]) == 23
