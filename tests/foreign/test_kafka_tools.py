@@ -215,7 +215,9 @@ def _check_index(cluster: Cluster, index: Path) -> None:
     checked = cluster.java_alone(DUMP_LOG, "--files", str(index), "--index-sanity-check").decode()
     assert "passed sanity check" in checked
     dumped = cluster.java_alone(DUMP_LOG, "--files", str(index)).decode()
-    assert len(dumped.splitlines()) > 2, "hardly any entries"
+    # The first roll is at a random size. A segment that begins with its highest timestamp has one time index entry.
+    entries = len(dumped.splitlines()) - 1
+    assert entries >= (1 if index.suffix == ".timeindex" else 2), "hardly any entries"
     for complaint in ("mismatch", "Mismatch", "not found", "Found timestamp", "out of order"):
         assert complaint not in dumped
 
