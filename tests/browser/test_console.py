@@ -256,6 +256,7 @@ def test_a_record_is_reached_by_keyboard(console: Page) -> None:
     press("Enter")
     expect(records(console).nth(1).locator("pre")).to_contain_text(f'"id": {ORDERS - 2}')
     visit(console, "brokers")
+    console.get_by_role("application").wait_for()
     tab_to("canvas")
     press("End")
     expect(console.get_by_text(re.compile(r"^payments, partition 1: led by broker"))).to_be_visible()

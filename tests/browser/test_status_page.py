@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import pytest
 from playwright.sync_api import Page, expect
-from tests.browser.contents import HTML, ORDERS
+from tests.browser.contents import HTML, ORDERS, TOPICS
 from tests.browser.views import rows, visit
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.browser
 
@@ -37,12 +39,16 @@ def test_a_topic_shows_offsets_and_consumers_but_no_records_or_acls(status_page:
 
 
 def test_the_page_counts_as_the_status_command_does(status_page: Page, cluster: DevCluster) -> None:
+    topics, partitions = len(TOPICS), sum(TOPICS.values())
+    expect(status_page.locator(".tiles dd:not(.caption)").nth(0)).to_have_text(str(topics))
+    expect(status_page.locator(".tiles dd:not(.caption)").nth(1)).to_have_text(str(partitions))
+    status = partial(strandline, "status", "--data-dir", cluster.data_dir)
     # The command needs its own event loop, and playwright's runs in this thread.
     with ThreadPoolExecutor(1) as thread:
-        status = thread.submit(strandline, "status", "--data-dir", cluster.data_dir).result()
-    found = re.search(r"(\d+) topics, (\d+) partitions", status)
-    expect(status_page.locator(".tiles dd:not(.caption)").nth(0)).to_have_text(found[1])
-    expect(status_page.locator(".tiles dd:not(.caption)").nth(1)).to_have_text(found[2])
+        # The Topic that another test deleted may still have its finalizer.
+        thread.submit(
+            wait_for, lambda: f" {topics} topics, {partitions} partitions," in status(), status
+        ).result()
 
 
 def test_five_thousand_topics_are_paged_sorted_and_filtered(status_page: Page) -> None:

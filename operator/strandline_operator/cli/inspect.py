@@ -114,7 +114,7 @@ def status(output: str, target: Target) -> None:
             "problems": summary.problems([cluster, *topic_objects, *declared]),
         }
         if not print_object(output, found, [f"cluster/{cluster['metadata']['name']}"]):
-            _print_status(found, brokers)
+            _print_status(found, brokers, summary.partition_count(slices))
 
     with_store(data_dir, show)
 
@@ -141,14 +141,14 @@ def _show_remote_status(target: Target, output: str) -> None:
     click.echo(format_table(brokers[0].columns, [broker.row for broker in brokers]))
 
 
-def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
+def _print_status(found: dict[str, Any], brokers: list[summary.Row], partitions: int) -> None:
     shown = found["cluster"].get("status") or {}
     ready = summary.condition(shown, "Ready").get("status", "Unknown")
     if not found["running"]:
         click.echo("the cluster is not running; this is its last state. Start it with: strandline dev")
     click.echo(
         f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {plural(found['topics'], 'topic')}, "
-        f"{plural(shown.get('partitions', 0), 'partition')}, "
+        f"{plural(partitions, 'partition')}, "
         f"{shown.get('underReplicated', 0)} under-replicated, {shown.get('underMinIsr', 0)} under min.insync.replicas, "
         f"{shown.get('offline', 0)} offline, {shown.get('reassigning', 0)} being reassigned"
     )

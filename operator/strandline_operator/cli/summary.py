@@ -309,6 +309,12 @@ def _ids(broker_ids: Iterable[int]) -> str:
     return ",".join(map(str, broker_ids))
 
 
+def partition_count(slices: Iterable[PartitionSet]) -> int:
+    """Count the partitions of the visible topics, except internal topics. The Cluster's status lags behind this count."""
+    visible = (slice_ for slice_ in slices if not slice_.deleting)
+    return sum(len(slice_.partitions) for slice_ in visible if slice_.topic_name not in INTERNAL_TOPICS)
+
+
 def leads(slices: Iterable[PartitionSet]) -> dict[int, int]:
     """Return how many partitions each broker leads."""
     counts: dict[int, int] = {}

@@ -56,6 +56,22 @@ def test_a_stalled_topic_that_has_changed_is_not_deleted(cluster):
         asyncio.run(stalled_topics.delete(cluster.path, found))
 
 
+def test_status_counts_the_current_partitions_while_the_cluster_status_is_outdated(cluster):
+    cluster.add_topic("orders", partitions=3, replicas=1)
+    cluster.add_topic("jobs", partitions=1, replicas=1, deletionPolicy="Delete")
+    outdated = cluster.get(CLUSTER, "demo")
+    cluster.delete_topic("jobs")
+    revert = [{"op": "add", "path": "/status", "value": outdated["status"]}]
+    uid = outdated["metadata"]["uid"]
+    cluster.use(
+        lambda store: store.patch_if(
+            CLUSTER, "demo", uid=uid, tests=[], operations=revert, subresource="status"
+        )
+    )
+    assert cluster.get(CLUSTER, "demo")["status"]["partitions"] == 4
+    assert ", 1 topic, 3 partitions, " in invoke("status", "--data-dir", cluster.path).stdout
+
+
 def test_commands_name_the_next_step_without_a_cluster_and_during_a_restore(cluster):
     uid = cluster.get(CLUSTER, "demo")["metadata"]["uid"]
     spec = cluster.spec | {"bootstrap": {"fromBucket": "Required"}}
