@@ -6,6 +6,7 @@ import asyncio
 import logging
 from datetime import timedelta
 from functools import partial
+from unittest import mock
 
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import eventually, now, run, until
@@ -13,7 +14,7 @@ from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, 
 from tests.harness.share_client import Ack, ShareMember, acquired, alter_offsets
 from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
 
-from strandline_broker.api.topics import new_topic_object
+from strandline_broker.api.topics import find_topic, new_topic_object
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -270,6 +271,35 @@ async def test_a_config_change_succeeds_when_the_limit_replaces_its_value(site):
         response = await configure(client, "shop.orders", local_ms, "local.retention.ms")
         assert response.error_code == ErrorCode.NONE
         assert site.served("shop.orders").config["local.retention.ms"] == served
+
+
+@with_tenants(kafkaAdmin="CreatedByKafka")
+async def test_admin_requests_use_the_topic_object_that_manages_the_topic(site):
+    site.topic(HOME, "declared", topicName="orders")
+    await site.settle(2)
+    client = await site.client("admin")
+    # The second duplicate has a finalizer, like an object from a backup.
+    for finalizers in ((), (TOPIC_FINALIZER,)):
+        site.delete(TOPIC, HOME, "orders")
+        await site.settle()
+        duplicate = new_topic_object(
+            "test", "orders", "orders", partitions=1, replicas=1, config={}, finalizers=finalizers
+        )
+        await site.store.create(TOPIC, duplicate)
+        if finalizers:
+            await site.settle()
+        assert (await delete(client, "orders")).error_code == ErrorCode.POLICY_VIOLATION
+
+    site.set_tenants()
+    await site.settle()
+    assert not (await configure(client, "orders", "1000")).error_code
+    assert not (await grow(client, "orders", 2)).error_code
+    assert site.get(TOPIC, HOME, "orders")["spec"] == duplicate["spec"]
+    assert not (await delete(client, "orders")).error_code
+    await site.settle()
+    assert site.names(TOPIC, HOME) == ["orders"]
+    with mock.patch.object(site.store, "list", side_effect=AssertionError("the usual case needs no list")):
+        assert (await find_topic(site.store, "test", "orders")).name == "orders"
 
 
 @with_tenants("shop")

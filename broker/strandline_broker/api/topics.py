@@ -38,6 +38,7 @@ from strandline_broker.cluster.model import (
     LABEL_CREATED_BY,
     MALFORMED,
     TOPIC,
+    TOPIC_FINALIZER,
     Object,
     Topic,
     new_object,
@@ -52,7 +53,6 @@ from strandline_broker.cluster.view import ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 
-# Keeps a deleted Topic object until the operator has applied its deletion policy.
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000
 """The same limit as in the Topic schema."""
@@ -272,17 +272,17 @@ def read_topic(obj: Object) -> Topic | None:
 
 
 async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topic | None:
-    """Return the Topic object of a Kafka topic, or None. Raises Unavailable.
+    """Return the Topic object that manages a Kafka topic, or None. Raises Unavailable.
 
-    The generated object names are tried first. Objects with other names are found by listing all Topics, and the oldest
-    match wins, as it does in the operator.
+    An object with a generated name saves the list of all Topics if the operator has accepted it. If the operator has
+    accepted no object, the oldest wins, as it does in the operator.
     """
     for name in object_names(cluster, topic_name):
         try:
             topic = read_topic(await store.get(TOPIC, name))
         except NotFound:
             continue
-        if topic is not None and (topic.cluster, topic.topic_name) == (cluster, topic_name):
+        if topic and (topic.cluster, topic.topic_name) == (cluster, topic_name) and _is_accepted(topic):
             return topic
     objects, _ = await store.list(TOPIC)
     found = [
@@ -290,7 +290,16 @@ async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topi
         for topic in map(read_topic, objects)
         if topic is not None and (topic.cluster, topic.topic_name) == (cluster, topic_name)
     ]
-    return min(found, key=lambda topic: topic.precedence, default=None)
+    return min(found, key=lambda topic: (not _is_accepted(topic), topic.precedence), default=None)
+
+
+def _is_accepted(topic: Topic) -> bool:
+    """Return whether the operator has chosen this Topic to manage its topic.
+
+    The operator adds the finalizer only to that Topic. A copied or superseded Topic has it too, but reports a conflict.
+    """
+    has_conflict = any(one.get("type") == "ResourceConflict" for one in topic.status.get("conditions") or ())
+    return TOPIC_FINALIZER in topic.meta.finalizers and not has_conflict
 
 
 @dataclass(frozen=True, slots=True)
