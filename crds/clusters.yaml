@@ -1082,19 +1082,26 @@ spec:
                           minLength: 1
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      allowCompactOnly:
+                        description: >-
+                          Whether a tenant with a retention limit may have topics with cleanup.policy compact, which
+                          that limit does not restrict. Kafka Streams and Kafka Connect need such topics. False if unset.
+                        type: boolean
                       limits:
                         description: What each of the entry's tenants may use. An unset limit does not apply.
                         type: object
                         properties:
                           topics:
                             description: >-
-                              Number of topics, including those that Kafka clients create.
+                              Number of topics, including those that Kafka clients create. Together with deleted topics
+                              that are not yet purged, a tenant may have twice as many.
                             type: integer
                             format: int64
                             minimum: 0
                           partitions:
                             description: >-
-                              Number of partitions in all topics.
+                              Number of partitions in all topics. Together with deleted topics that are not yet purged,
+                              a tenant may have twice as many.
                             type: integer
                             format: int64
                             minimum: 0

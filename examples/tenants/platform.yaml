@@ -39,6 +39,7 @@ spec:
   tenants:
     - namespace: shop
       limits: {topics: 10, partitions: 50, retentionMs: 604800000, producerByteRate: 10485760}
+      allowCompactOnly: true  # Kafka Streams keeps its state in compacted topics, which retention does not limit
     - namespaceSelector:
         matchLabels:
           example.com/kafka: events

@@ -15,6 +15,7 @@ from tests.harness.share_client import Ack, ShareMember, acquired, alter_offsets
 from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
 
 from strandline_broker.api.topics import find_topic, new_topic_object
+from strandline_broker.cluster import cluster_settings
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -271,6 +272,114 @@ async def test_a_config_change_succeeds_when_the_limit_replaces_its_value(site):
         response = await configure(client, "shop.orders", local_ms, "local.retention.ms")
         assert response.error_code == ErrorCode.NONE
         assert site.served("shop.orders").config["local.retention.ms"] == served
+
+
+@with_tenants({"namespace": "shop", "limits": {"retentionMs": 5000}})
+async def test_a_retention_limit_needs_a_cleanup_policy_that_deletes(site):
+    site.user("shop")
+    site.topic("shop", "shop.table", config={"cleanup.policy": "compact"})
+    await site.settle()
+    assert "allowCompactOnly" in site.condition(TOPIC, "shop", "shop.table", "TenantLimitExceeded")
+    client = await site.client(SHOP)
+    assert not (await create(client, "shop.both", cleanup_policy="compact, delete")).error_code
+    for policy in ("compact", ""):
+        for response in (
+            await create(client, "shop.new", cleanup_policy=policy),
+            await configure(client, "shop.both", policy, "cleanup.policy"),
+        ):
+            assert response.error_code == ErrorCode.POLICY_VIOLATION
+    assert site.get(TOPIC, HOME, "shop.both")["spec"]["config"] == {"cleanup.policy": "compact,delete"}
+
+    entry = {"namespace": "shop", "limits": {"retentionMs": 5000}}
+    site.set_tenants({**entry, "allowCompactOnly": True})
+    await site.settle()
+    assert not (await create(client, "shop.changelog", cleanup_policy="compact")).error_code
+    assert (await create(client, "shop.new", cleanup_policy="")).error_code == ErrorCode.POLICY_VIOLATION
+    assert not site.condition(CLUSTER, HOME, "test", "TenantLimitExceeded")
+
+    site.set_tenants(entry, config={"cleanup.policy": "compact"})
+    site.topic("shop", "shop.inherits")
+    await site.settle()
+    assert site.served("shop.inherits") is None
+    assert site.served("shop.table").config["cleanup.policy"] == "compact", "no record is deleted"
+    assert "shop.changelog, shop.table" in site.condition(CLUSTER, HOME, "test", "TenantLimitExceeded")
+
+
+@with_tenants({"namespace": "shop", "limits": {"partitions": 4, "retentionMs": 9000}})
+async def test_topics_that_a_lower_retention_limit_does_not_change_are_reported(site):
+    def retention_ms():
+        return [int(site.served(name).config["retention.ms"]) for name in names]
+
+    names = ("shop.default", "shop.explicit", "shop.paused", "shop.retained")
+    for name in names:
+        site.topic("shop", name, config={"retention.ms": 9000} if name == "shop.explicit" else {})
+    await site.settle()
+    pause = {"op": "add", "path": "/metadata/annotations", "value": {"strandline.io/paused": "true"}}
+    uid = site.get(TOPIC, "shop", "shop.paused")["metadata"]["uid"]
+    site.server("shop").patch_if(TOPIC, "shop.paused", uid, [], [pause], None)
+    site.topic("shop", "shop.paused", partitions=9, config={"retention.ms": -1})
+    site.delete(TOPIC, "shop", "shop.retained")
+    await site.settle()
+    assert (retention_ms(), len(site.served("shop.paused").partitions)) == ([9000] * 4, 1)
+
+    site.set_tenants({"namespace": "shop", "limits": {"partitions": 4, "retentionMs": 5000}})
+    await site.settle()
+    assert retention_ms() == [5000, 9000, 9000, 9000]
+    assert f": {', '.join(names[1:])};" in site.condition(CLUSTER, HOME, "test", "TenantLimitExceeded")
+
+    site.delete(TOPIC, "shop", "shop.paused")
+    await site.settle()
+    for name in names:
+        site.topic("shop", name, config={"retention.ms": 5000})
+    await site.settle()
+    assert retention_ms() == [5000] * 4
+    assert not site.condition(CLUSTER, HOME, "test", "TenantLimitExceeded")
+
+
+@with_tenants({"namespace": "shop", "limits": {"partitions": 2}}, "billing")
+async def test_deleted_topics_count_towards_twice_the_limit(site):
+    site.user("shop")
+    site.topic("shop", "shop.brief", deletionPolicy="Delete", deletionGracePeriod="20s")
+    await site.settle()
+    site.delete(TOPIC, "shop", "shop.brief")
+    await site.settle()
+    client = await site.client(SHOP)
+    assert not (await create(client, "shop.loop", 2)).error_code
+    assert not (await delete(client, "shop.loop")).error_code
+    assert not (await create(client, "shop.small")).error_code
+    for response in (await grow(client, "shop.small", 2), await create(client, "shop.loop")):
+        assert response.error_code == ErrorCode.POLICY_VIOLATION
+        assert "4 partitions including deleted" in response.error_message
+    assert site.get(TOPIC, HOME, "shop.small")["spec"]["partitions"] == 1
+    assert not (await delete(client, "shop.small")).error_code
+
+    site.topic("shop", "shop.waiting")
+    site.topic("billing", "billing.other")
+    site.topic("shop", "shop.small", UNDELETE, deletionPolicy="Delete", deletionGracePeriod="0s")
+    await site.settle()
+    assert "including deleted" in site.condition(TOPIC, "shop", "shop.waiting", "TenantLimitExceeded")
+    assert None not in (site.served("shop.small"), site.served("billing.other"))
+    await site.settle(20)
+    assert site.served("shop.waiting") is not None, "the purge of shop.brief made room"
+
+    site.set_tenants({"namespace": "shop", "limits": {"partitions": 0}})
+    site.delete(TOPIC, "shop", "shop.small")
+    await site.settle()
+    assert [topic.topic_name for topic in site.node.view.hidden_topics.values()] == ["shop.loop"]
+
+
+@with_tenants("shop")
+async def test_a_tenant_that_fills_the_limit_on_hidden_partitions_loses_its_own_topics(site):
+    site.set_tenants({"namespace": "shop"}, config={"broker.max.partitions": 4})
+    await site.settle()
+    client = await site.client("admin")
+    with mock.patch.object(cluster_settings, "DEFAULT_MAX_BROKER_PARTITIONS", 4):
+        for name in ("oldest", *(f"shop.{number}" for number in range(8))):
+            assert not (await create(client, name)).error_code
+            assert not (await delete(client, name)).error_code
+            await site.settle()
+    hidden = sorted(topic.topic_name for topic in site.node.view.hidden_topics.values())
+    assert hidden == ["oldest", "shop.4", "shop.5", "shop.6", "shop.7"]
 
 
 @with_tenants(kafkaAdmin="CreatedByKafka")

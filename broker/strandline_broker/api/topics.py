@@ -168,22 +168,30 @@ def check_tenant_limits(
     tenant = tenancy.tenant_of_topic(tenancy.recorded_tenants(view.state), name, owner)
     if tenant is None or not tenant.limits:
         return
-    sizes = [
-        other.partition_count
-        for other in view.topics.values()
-        if (found := other.slices[0].owner) is not None and found.namespace == tenant.namespace
-    ]
+    sizes = _partition_counts(view.topics.values(), tenant.namespace)
     sizes += (
         other.partitions
         for other in planned
         if other.name.startswith(tenant.prefix) and other.name not in view.topics
     )
     used, more = tenancy.Usage(len(sizes), sum(sizes)), tenancy.Usage(int(topic is None), partitions)
-    reason = tenancy.size_rejection(tenant, used, more) or tenancy.retention_rejection(
+    unpurged = (other for other in view.hidden_topics.values() if other.topic_id not in view.purged_ids)
+    hidden_sizes = _partition_counts(unpurged, tenant.namespace)
+    hidden = tenancy.Usage(len(hidden_sizes), sum(hidden_sizes))
+    reason = tenancy.size_rejection(tenant, used, more, hidden) or tenancy.retention_rejection(
         tenant, config or {}, allow_unlimited=topic is None
     )
     if reason:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, reason)
+
+
+def _partition_counts(topics: Iterable[TopicView], namespace: str) -> list[int]:
+    """Return the partition count of each of these topics that a namespace owns."""
+    return [
+        topic.partition_count
+        for topic in topics
+        if (owner := topic.slices[0].owner) is not None and owner.namespace == namespace
+    ]
 
 
 def check_admin(view: ClusterCache, what: str) -> None:

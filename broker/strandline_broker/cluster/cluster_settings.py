@@ -290,6 +290,15 @@ class PartitionCapacity:
             )
         )
 
+    def fits_hidden(self, partitions: int, replicas: int) -> bool:
+        """Return whether this many hidden partitions and replicas are within their own limits (design section 6.3).
+
+        These equal the limits on visible partitions, but are never below the defaults.
+        """
+        total = max(setting_or_default(self._config, MAX_PARTITIONS), DEFAULT_MAX_PARTITIONS)
+        each = max(setting_or_default(self._config, MAX_BROKER_PARTITIONS), DEFAULT_MAX_BROKER_PARTITIONS)
+        return partitions <= total and replicas <= each * self._broker_count
+
     def count(self, partitions: int, factor: int) -> None:
         """Count partitions that were requested but do not exist yet."""
         self.add(partitions, partitions * factor)

@@ -52,13 +52,15 @@ class Tenant(NamedTuple):
     """A namespace with its prefix. `limits` has the shape of the manifest.
 
     A tenant with an empty prefix is *trusted*: it may manage every topic that no other tenant owns, and it has no Users.
-    Any tenant may take over the topics of the namespaces in `transfer_from`.
+    Any tenant may take over the topics of the namespaces in `transfer_from`. `allow_compact_only` exempts topics with the
+    cleanup policy `compact` from the retention limits.
     """
 
     namespace: str
     prefix: str
     limits: Mapping[str, int] = {}
     transfer_from: tuple[str, ...] = ()
+    allow_compact_only: bool = False
 
     def may_own(self, owner: TopicOwner | None) -> bool:
         """Return whether the tenant may have a topic with this recorded owner."""
@@ -70,7 +72,7 @@ Tenants = Mapping[str, Tenant]
 
 
 class Usage(NamedTuple):
-    """The visible topics of a tenant, and their partitions."""
+    """A number of a tenant's topics, and their partitions."""
 
     topics: int = 0
     partitions: int = 0
@@ -128,7 +130,9 @@ def recorded_tenants(state: ClusterState | None) -> Tenants:
 def encode_tenants(tenants: Tenants) -> str:
     """Return the record of these grants."""
     entries = {
-        name: {"prefix": tenant.prefix, "limits": dict(tenant.limits)} for name, tenant in tenants.items()
+        name: {"prefix": tenant.prefix, "limits": dict(tenant.limits)}
+        | ({"allowCompactOnly": True} if tenant.allow_compact_only else {})
+        for name, tenant in tenants.items()
     }
     return json.dumps(entries, sort_keys=True, separators=(",", ":")) if entries else ""
 
@@ -146,7 +150,8 @@ def _tenant(namespace: str, entry: Mapping[str, Any]) -> Tenant:
     limits = dict(entry.get("limits") or {})
     if not _PREFIX.fullmatch(prefix) or any(type(value) is not int or value < 0 for value in limits.values()):
         raise ValueError(f"the prefix or the limits of namespace {namespace} are invalid")
-    return Tenant(namespace, prefix, limits, tuple(entry.get("transferFrom") or ()))
+    transfer_from = tuple(entry.get("transferFrom") or ())
+    return Tenant(namespace, prefix, limits, transfer_from, entry.get("allowCompactOnly") is True)
 
 
 def resolve(
@@ -446,14 +451,24 @@ def tenant_rules(confinement: Confinement, username: str) -> Iterator[AclRule]:
 # -- limits --
 
 
-def size_rejection(tenant: Tenant, used: Usage, more: Usage) -> str:
-    """Reject new topics or partitions above the limits. The message omits the usage, so that statuses stay stable."""
-    for what, present, added in zip(Usage._fields, used, more, strict=True):
+def size_rejection(tenant: Tenant, used: Usage, more: Usage, hidden: Usage) -> str:
+    """Reject new topics or partitions above the limits. The message omits the usage, so that statuses stay stable.
+
+    Together with the `hidden` topics, the tenant may have twice its limits, so it can delete and recreate all its topics.
+    """
+    for what, present, added, deleted in zip(Usage._fields, used, more, hidden, strict=True):
         limit = tenant.limits.get(what)
-        if added > 0 and limit is not None and present + added > limit:
+        if added <= 0 or limit is None:
+            continue
+        if present + added > limit:
             return (
                 f"tenant {tenant.namespace} may have {limit} {what} in total; delete topics, or ask the Cluster's "
                 f"author to raise limits.{what}"
+            )
+        if present + added + deleted > 2 * limit:
+            return (
+                f"tenant {tenant.namespace} may have {2 * limit} {what} including deleted ones; wait until their "
+                f"deletionGracePeriod ends, or ask the Cluster's author to raise limits.{what}"
             )
     return ""
 
@@ -471,7 +486,7 @@ def _excessive_retention(tenant: Tenant, config: Mapping[str, str]) -> dict[str,
 
 
 def retention_rejection(tenant: Tenant, config: Mapping[str, str], *, allow_unlimited: bool = False) -> str:
-    """Reject a topic's own settings above the limits.
+    """Reject a topic's settings that exceed the retention limits, or to which retention does not apply.
 
     Kafka Streams creates its repartition topics with unlimited retention and offers no setting for it. With
     `allow_unlimited`, such a setting is accepted and means the limit.
@@ -481,7 +496,23 @@ def retention_rejection(tenant: Tenant, config: Mapping[str, str], *, allow_unli
             return (
                 f"{name} is {config[name]}, and tenant {tenant.namespace} may use at most {limit}; lower it"
             )
-    return ""
+    return policy_rejection(tenant, config)
+
+
+def policy_rejection(tenant: Tenant, config: Mapping[str, str]) -> str:
+    """Reject a cleanup policy without `delete` if the tenant has a retention limit. `config` is in canonical spelling.
+
+    The policy is never replaced, because retention would delete the state of applications.
+    """
+    policy = config.get("cleanup.policy", "delete")
+    is_limited = any(name in tenant.limits for name in _RETENTION_LIMITS.values())
+    if not is_limited or "delete" in policy.split(",") or (policy and tenant.allow_compact_only):
+        return ""
+    alternative = ", or ask the Cluster's author to set allowCompactOnly" if policy else ""
+    return (
+        f'cleanup.policy is "{policy}", to which the retention limit of tenant {tenant.namespace} cannot apply; '
+        f"add delete to the policy{alternative}"
+    )
 
 
 def cap_retention(tenant: Tenant, config: Mapping[str, str]) -> dict[str, str]:

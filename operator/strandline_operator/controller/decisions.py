@@ -78,9 +78,12 @@ class DecisionCache:
     # Topics to examine again even if nothing changes, and topics whose statuses were deferred.
     pending: set[str] = field(default_factory=set)
     deferred: set[str] = field(default_factory=set)
-    # Topics above a tenant's limit. They are examined again when the usage of a tenant falls below `usage`.
+    # Topics above a tenant's limit. They are examined again when the visible or hidden usage of a tenant falls.
     over_limit: set[str] = field(default_factory=set)
     usage: dict[str, Usage] = field(default_factory=dict)
+    hidden_usage: dict[str, Usage] = field(default_factory=dict)
+    # Topics that keep records beyond their tenant's retention limits.
+    over_retention: set[str] = field(default_factory=set)
     # Topics with a partition that is not led by its preferred replica.
     imbalanced: set[str] = field(default_factory=set)
     # The replication factors that topics are moving to, by topic id, and those ids by name.
@@ -134,7 +137,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.factors = ChainMap(dict(internal.factors), cache.factors)
     decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
     _decide_partitions(world, names, placer, decision, scaling.goals)
-    purges, decision.purges_early = decide_purges(world, examined)
+    purges, decision.purges_early = decide_purges(world, examined, placer)
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
     times = [
@@ -156,7 +159,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
 def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], DecisionCache]:
     """Return the names of the topics to examine, and the cache for this decision to update."""
     cache, before = DecisionCache(world, _shared_inputs(world)), previous.world
-    cache.usage = dict(world.inventory.usage)
+    cache.usage, cache.hidden_usage = dict(world.inventory.usage), dict(world.inventory.hidden_usage)
     if before is None or cache.shared_inputs != previous.shared_inputs:
         names = world.inventory.names
     else:
@@ -168,9 +171,10 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
-        if _has_fallen(previous.usage, cache.usage):
+        if _has_fallen(previous.usage, cache.usage) or _has_fallen(previous.hidden_usage, cache.hidden_usage):
             names |= previous.over_limit
         cache.over_limit = previous.over_limit - names
+        cache.over_retention = previous.over_retention.copy()
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
@@ -189,12 +193,17 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
         if name in cache.ids:
             del cache.factors[cache.ids.pop(name)]
         cache.unwritten.pop(name, None)
+        cache.over_retention.discard(name)
+        earlier_actions = len(decision.actions)
         if owners := [*tenants.record_owners(world, name)]:
             decision.actions += owners
             cache.pending.add(name)
         for topic in world.inventory.topics_named.get(name, ()):
             if not _reconcile_topic(world, topic, placer, decision):
                 cache.pending.add(name)
+        # A write of this pass may be the one that applies the limit.
+        if len(decision.actions) == earlier_actions and tenants.exceeds_retention(world, name):
+            cache.over_retention.add(name)
     if not world.defer_topic_statuses:
         for name in sorted(cache.unwritten):
             decision.statuses += cache.unwritten[name]
@@ -340,7 +349,8 @@ def _decide_cluster_status(
         return
     rejections = _rejections(world, (*decision.actions, *decision.later))
     problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *rejections]
-    status = cluster_status(world, tally, [*problems, *tenants.cluster_problems(world)])
+    problems += tenants.cluster_problems(world, decision.cache.over_retention)
+    status = cluster_status(world, tally, problems)
     if world.tenancy.tenants:
         status["tenants"] = tenants.tenant_statuses(world)
     # Internal topics are left out of the totals, but their problems are reported.

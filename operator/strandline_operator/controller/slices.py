@@ -32,6 +32,8 @@ class Placer:
         self._room: PartitionCapacity | None = None
         self.tenant_usage: dict[str, Usage] = {}
         """The usage, including this pass's grants, of the tenants that got more in this pass."""
+        self.new_partitions = 0
+        """The number of partitions that this pass creates for Topics."""
 
     @property
     def load(self) -> placement.Load:
@@ -49,9 +51,10 @@ class Placer:
             self._room.add(inventory.partitions, inventory.replicas)
         return self._room
 
-    def tenant_rejection(self, tenant: Tenant, more: Usage) -> str:
+    def tenant_rejection(self, tenant: Tenant, more: Usage, *, is_undelete: bool) -> str:
         """Return why a tenant may not have more topics or partitions, or an empty string."""
-        return tenancy.size_rejection(tenant, self._usage_of(tenant), more)
+        hidden = Usage() if is_undelete else self._world.inventory.hidden_usage.get(tenant.namespace, Usage())
+        return tenancy.size_rejection(tenant, self._usage_of(tenant), more, hidden)
 
     def count_for(self, tenant: Tenant, more: Usage) -> None:
         """Count topics and partitions that a tenant gets in this pass."""
@@ -75,6 +78,7 @@ class Placer:
 
         An assignment is ignored if it has the wrong length, includes an unknown or closed broker, or has no live broker.
         """
+        self.new_partitions += len(numbers)
         live = self._world.live_by_id
         cluster = self._world.cluster
         known = live.keys() | set(range(cluster.replicas if cluster is not None else 0))

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from strandline_broker.cluster import tenancy
+from strandline_broker.cluster import tenancy, topic_config
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ANNOTATION_TENANTS,
@@ -17,7 +17,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.tenancy import Confinement, Usage
 from strandline_operator.controller.actions import Action, Delete, Patch
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem, Reason, first_names
 from strandline_operator.controller.world import World
 
 _NAMED_NAMESPACES: Final = 5
@@ -117,7 +117,17 @@ def unlisted(world: World) -> list[str]:
     return [*(["Namespaces"] if lacks_namespaces else []), *(f"the Topics of {name}" for name in names)]
 
 
-def cluster_problems(world: World) -> Iterator[Problem]:
+def exceeds_retention(world: World, name: str) -> bool:
+    """Return whether a topic is served with a configuration that its tenant's retention limits would reject."""
+    if not world.tenancy.tenants or (sets := world.live_sets(name)) is None:
+        return False
+    tenant = tenancy.tenant_of_topic(world.tenancy.tenants, name, sets.head.owner)
+    if tenant is None or tenant.namespace not in world.listed_tenants:
+        return False
+    return bool(tenancy.retention_rejection(tenant, topic_config.effective(sets.head.config)))
+
+
+def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[Problem]:
     """Yield the Cluster's problems with tenants. The Cluster stays ready."""
     found = world.tenancy
     rejected = [f"{name}: {reason}" for name, reason in sorted(found.rejected.items())]
@@ -129,6 +139,12 @@ def cluster_problems(world: World) -> Iterator[Problem]:
         (
             Reason.TENANTS_UNREADABLE,
             unreadable and f"the operator has not listed {_some(unreadable, ', ')}{advice}",
+        ),
+        (
+            Reason.TENANT_LIMIT_EXCEEDED,
+            over_retention
+            and f"these topics keep records beyond their tenant's retention limit: {first_names(sorted(over_retention))}; "
+            "the limit applies once each has a Topic that is neither paused nor rejected",
         ),
     ):
         if message:

@@ -18,6 +18,7 @@ means that topic. The annotation usually stays in the manifest afterwards.
 from __future__ import annotations
 
 import base64
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -39,7 +40,7 @@ from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, p
 from strandline_broker.cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
-from strandline_operator.controller.conditions import Problem, Reason, plural
+from strandline_operator.controller.conditions import Problem, Reason, first_names, plural
 from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
@@ -269,9 +270,8 @@ def _create_or_undelete(
 ) -> None:
     waiting = undelete_target(world, topic)
     if waiting is not None:
-        if not _has_room(
-            placer, _tenant_of(world, topic), Usage(1, waiting.partition_count), None, outcome.problems
-        ):
+        more = Usage(1, waiting.partition_count)
+        if not _has_room(placer, _tenant_of(world, topic), more, None, outcome.problems, is_undelete=True):
             return
         notice = Notice(
             TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
@@ -345,7 +345,8 @@ def _effective_config(
         return None
     if (tenant := _tenant_of(world, topic)) is None:
         return {**defaults, **own}
-    if rejection := tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated):
+    rejection = tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated)
+    if rejection := rejection or tenancy.policy_rejection(tenant, {**defaults, **own}):
         problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}", stalled=True))
         return None
     return tenancy.cap_retention(tenant, {**defaults, **own})
@@ -378,10 +379,16 @@ def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
 
 
 def _has_room(
-    placer: Placer, tenant: Tenant | None, more: Usage, factor: int | None, problems: list[Problem]
+    placer: Placer,
+    tenant: Tenant | None,
+    more: Usage,
+    factor: int | None,
+    problems: list[Problem],
+    *,
+    is_undelete: bool = False,
 ) -> bool:
     """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's."""
-    if tenant is not None and (rejection := placer.tenant_rejection(tenant, more)):
+    if tenant is not None and (rejection := placer.tenant_rejection(tenant, more, is_undelete=is_undelete)):
         problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection, stalled=True))
         return False
     if factor is not None and (rejection := placer.room.take(more.partitions, factor)):
@@ -576,7 +583,7 @@ def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
     return f"deleted topics of this name: {', '.join(listed)}{more}"
 
 
-def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Action], bool]:
+def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -> tuple[list[Action], bool]:
     """Record the ids of topics whose grace period has ended, and delete the slices of recorded topics.
 
     `examined` must include every recorded topic. The second result is whether a full disk causes an early purge.
@@ -607,9 +614,38 @@ def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Act
             f"{format_time(early.deleted_at_ms)}, is purged now instead of after {format_time(early.purge_at_ms)}"
         )
         reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
+    if displaced := _displaced(world, placer, {topic_id for _, topic_id in due}):
+        due += [(sets.topic_name, sets.topic_id) for sets in displaced]
+        names = first_names([sets.topic_name for sets in displaced])
+        message = f"deleted topics exceed the limit on hidden partitions; these are purged early: {names}"
+        reasons += (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
     if due and world.state is not None:
         actions.append(_record_purged(world.state, [topic_id for _, topic_id in due], reasons))
     return actions, early is not None
+
+
+def _displaced(world: World, placer: Placer, due: set[UUID]) -> list[TopicSets]:
+    """Return the deleted topics that must make room for this pass's new partitions (design section 6.3)."""
+    if not placer.new_partitions:
+        return []
+    deleted = world.inventory.deleted
+    hidden = [deleted[topic_id] for topic_id in deleted.keys() - due - world.purged]
+    held: Counter[str] = Counter()
+    for sets in hidden:
+        held[sets.namespace] += sets.partition_count
+    partitions, replicas = held.total(), sum(sets.replica_count for sets in hidden)
+    if placer.room.fits_hidden(partitions, replicas):
+        return []
+    # Two partitions are purged for each new one, so an excess shrinks gradually instead of all at once.
+    floor = partitions - 2 * placer.new_partitions
+    displaced = []
+    for sets in sorted(hidden, key=lambda one: (-held[one.namespace], one.deleted_at_ms, one.topic_id)):
+        if partitions <= floor or placer.room.fits_hidden(partitions, replicas):
+            break
+        if not world.may_be_undeleted(sets) and not _is_being_undeleted(world, sets):
+            displaced.append(sets)
+            partitions, replicas = partitions - sets.partition_count, replicas - sets.replica_count
+    return displaced
 
 
 def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
@@ -621,7 +657,7 @@ def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
         # A tenant must not keep a deleted topic forever with a request that cannot be fulfilled.
         used = world.inventory.usage.get(tenant.namespace, Usage())
         if admission_problem(world, topic) or tenancy.size_rejection(
-            tenant, used, Usage(1, sets.partition_count)
+            tenant, used, Usage(1, sets.partition_count), hidden=Usage()
         ):
             return False
     return world.live_sets(sets.topic_name) is None and undelete_target(world, topic) is sets

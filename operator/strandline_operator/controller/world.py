@@ -79,6 +79,16 @@ class TopicSets:
         return sum(len(slice_.partitions) for slice_ in self.slices)
 
     @property
+    def replica_count(self) -> int:
+        """The number of replicas in all slices."""
+        return sum(map(count_replicas, self.slices))
+
+    @property
+    def namespace(self) -> str:
+        """The owning namespace, or an empty string if the topic has no owner."""
+        return self.head.owner.namespace if self.head.owner is not None else ""
+
+    @property
     def deleted_at_ms(self) -> int:
         """Wall-clock milliseconds when the topic was deleted; only meaningful while deleting."""
         return parse_time_ms(self.head.deleting_since or "") if self.head.deleting_since else 0
@@ -106,6 +116,8 @@ class Inventory:
         """The totals of visible topics."""
         self.usage: dict[str, Usage] = {}
         """The visible topics of each owning namespace."""
+        self.hidden_usage: dict[str, Usage] = {}
+        """The deleted topics of each owning namespace."""
         self.shared: dict[UUID, TopicSets] = {}
         """Visible topics that their owners share."""
         self._objects: dict[tuple[str, str], Topic] = {}
@@ -201,15 +213,16 @@ class Inventory:
         self.replicas += sum(map(count_replicas, after)) - sum(map(count_replicas, before))
         self.load.replace(before, after)
         for sets, sign in ((old, -1), (new, 1)):
-            if sets is not None and not sets.deleting and sets.head.owner is not None:
+            if sets is not None and sets.head.owner is not None:
                 self._count_for(sets.head.owner, sets, sign)
 
     def _count_for(self, owner: TopicOwner, sets: TopicSets, sign: int) -> None:
-        used = self.usage.pop(owner.namespace, Usage()).plus(sign, sign * sets.partition_count)
+        usage = self.hidden_usage if sets.deleting else self.usage
+        used = usage.pop(owner.namespace, Usage()).plus(sign, sign * sets.partition_count)
         if used.topics:
-            self.usage[owner.namespace] = used
+            usage[owner.namespace] = used
         self.shared.pop(sets.topic_id, None)
-        if sign > 0 and owner.shared_with:
+        if sign > 0 and owner.shared_with and not sets.deleting:
             self.shared[sets.topic_id] = sets
 
 
