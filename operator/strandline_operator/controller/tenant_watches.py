@@ -97,7 +97,8 @@ class TenantWatches:
         self.follow_namespaces(is_needed=False)
         while self._tenants:
             self._stop(self._tenants.popitem()[1])
-        await asyncio.gather(*self._stopping, return_exceptions=True)
+        if self._stopping:  # An empty gather() creates an event loop if none is running.
+            await asyncio.gather(*self._stopping, return_exceptions=True)
 
     def _forward(self, change: Change) -> None:
         topic = change.new or change.old
