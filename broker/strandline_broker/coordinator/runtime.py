@@ -34,13 +34,15 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.replica.partition import Marker, Recovery
 from strandline_broker.seams.collector import gc_disabled
-from strandline_broker.wire.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
+from strandline_broker.wire.batch import HEADER_SIZE, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
+from strandline_broker.wire.compression import Compression
 from strandline_broker.wire.produce import new_result
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterator
 
     from strandline_broker.coordinator.loading import Recoveries
+    from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
     from strandline_broker.machine import Decision, Effects, Ticket
     from strandline_broker.replica.manager import ReplicaManager
@@ -50,6 +52,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _MAX_FIRING_S = 0.004
 _MIN_HEAP = 64
+# Four varints for the lengths and the offset, and one byte each for the attributes, the timestamp and the header count.
+_MAX_RECORD_OVERHEAD_BYTES = 4 * 5 + 3
 
 RETRY_LOAD_S = 30.0
 
@@ -185,15 +189,7 @@ class CoordinatorRuntime(Generic[M]):
             lambda: self._settle_soon(slot),
         )
         now_ms = self._clock.now_ms()
-        producer_id, epoch = effects.producer or (NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
-        batch = bytearray(
-            build_batch(
-                [Record(timestamp=now_ms, key=key, value=value) for key, value in effects.records],
-                producer_id=producer_id,
-                producer_epoch=epoch,
-                transactional=effects.producer is not None,
-            )
-        )
+        batch = batch_of(effects, partition.log.config, now_ms)
         row = new_result(partition.index)
         try:
             if not slot.leading:
@@ -430,6 +426,29 @@ class CoordinatorRuntime(Generic[M]):
         for slot in list(self._slots.values()):
             self._unload(slot)
         self._timers.close()
+
+
+def batch_of(effects: Effects, config: LogConfig, now_ms: int) -> bytearray:
+    """Return the records of one input as one batch, so that a crash leaves all of them or none.
+
+    The batch is compressed if the log would reject it otherwise. The records of a large group repeat the same names, so
+    they shrink to a small fraction. Records beyond `max_decompressed_bytes` stay uncompressed, and the log rejects them.
+    """
+    size_bytes = HEADER_SIZE + sum(
+        _MAX_RECORD_OVERHEAD_BYTES + len(key) + len(value or b"") for key, value in effects.records
+    )
+    limit_bytes = min(config.max_message_bytes, config.segment_bytes)
+    is_compressed = limit_bytes < size_bytes <= config.max_decompressed_bytes
+    producer_id, epoch = effects.producer or (NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
+    return bytearray(
+        build_batch(
+            [Record(timestamp=now_ms, key=key, value=value) for key, value in effects.records],
+            compression=Compression.ZSTD if is_compressed else Compression.NONE,
+            producer_id=producer_id,
+            producer_epoch=epoch,
+            transactional=effects.producer is not None,
+        )
+    )
 
 
 class _HighWatermarkWaiter:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import random
 from pathlib import Path
 
 import pytest
@@ -114,11 +115,15 @@ def test_a_failed_write_is_rolled_back_by_the_shard(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_records_that_the_log_rejects_fail_at_once(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_compressible", [False, True])
+def test_records_that_the_log_rejects_fail_at_once(tmp_path: Path, is_compressible: bool) -> None:
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
-        bench.write(FakeTicket(), "t", b"x" * (2 << 20))
+        limit = bench.log.config.max_decompressed_bytes
+        bench.write(
+            FakeTicket(), "t", bytes(limit) if is_compressible else random.Random(0).randbytes(2 << 20)
+        )
         assert bench.shard.failed == [("t", ErrorCode.MESSAGE_TOO_LARGE)]
 
     run(scenario())
