@@ -14,6 +14,7 @@ former broker may land at any time.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 from uuid import UUID
@@ -34,7 +35,7 @@ from strandline_tiered.keys import (
     records_prefix,
 )
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, Unavailable
-from strandline_tiered.offsets_snapshot import OffsetsSnapshot, decode_offsets
+from strandline_tiered.offsets_snapshot import HEAD_BYTES, OffsetsSnapshot, decode_offsets, peek_end_offset
 from strandline_tiered.topic_manifest import (
     FINAL,
     TopicManifest,
@@ -122,12 +123,29 @@ def offsets_of(keys: PartitionKeys, name: OffsetsName, data: bytes) -> OffsetsSn
     return snapshot
 
 
-async def collect_offsets(store: ObjectStore, keys: PartitionKeys, stored: OffsetsName) -> int:
-    """Delete the snapshots that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
-    names = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
-    obsolete = superseded([name for name in names if isinstance(name, OffsetsName)], stored)
-    await delete_all(store, [keys.key(name) for name in obsolete])
-    return len(obsolete)
+async def collect_offsets(
+    store: ObjectStore,
+    keys: PartitionKeys,
+    stored: OffsetsName,
+    epoch_end: Callable[[int], int] | None = None,
+) -> list[OffsetsName]:
+    """Delete the snapshots that `stored` supersedes, except those that have commits which the log has lost.
+
+    `epoch_end` returns the offset at which an earlier leader epoch ends in the log. The last snapshot of an epoch is kept
+    if it ends after that offset. Returns the snapshots that are kept for this reason. Raises Rejected, Unavailable.
+    """
+    parsed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
+    names = sorted(name for name in parsed if isinstance(name, OffsetsName))
+    kept = []
+    if epoch_end is not None:
+        last = {name.leader_epoch: name for name in names if name.leader_epoch < stored.leader_epoch}
+        for epoch, name in last.items():
+            with contextlib.suppress(NoSuchObject):  # Another leader has collected it.
+                end_offset = peek_end_offset(await store.get(keys.key(name), 0, HEAD_BYTES))
+                if end_offset is not None and end_offset > epoch_end(epoch):
+                    kept.append(name)
+    await delete_all(store, [keys.key(name) for name in superseded(names, stored) if name not in kept])
+    return kept
 
 
 async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> TopicManifest | None:

@@ -23,9 +23,12 @@ from strandline_tiered.keys import MAX_EPOCH, MAX_PARTITION, MAX_SEQUENCE, Offse
 
 MAGIC = b"SLGO"
 VERSION = 1
+HEAD_BYTES = 64
+"""This many bytes at the start of a snapshot include its end offset."""
 
 _NONE = -1
 _PART_BYTES = 256 << 10
+_END_OFFSET = re.compile(rb'\{"endOffset":([0-9]{1,19}),')
 _PARTITION = re.compile("0|[1-9][0-9]{0,9}")
 
 
@@ -146,6 +149,12 @@ def decode_offsets(data: bytes) -> OffsetsSnapshot:
     if not in_range:
         raise FormatError(f"SLGO: {snapshot.name} of partition {snapshot.partition} is out of range")
     return snapshot
+
+
+def peek_end_offset(head: bytes) -> int | None:
+    """Return the end offset from the first `HEAD_BYTES` of a snapshot, or None. The checksum is not verified."""
+    found = _END_OFFSET.match(head, envelope.HEADER_SIZE)
+    return None if found is None else int(found[1])
 
 
 def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:

@@ -3,7 +3,7 @@
 The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
 
 A partition is snapshotted when its offsets have changed and the interval has elapsed. A failed write is retried later
-under a higher sequence. Older snapshots are collected periodically.
+under a higher sequence. Older snapshots are collected periodically, unless they have commits that the log has lost.
 
 A snapshot captures one instant, but is encoded in slices of 2 ms while commits continue. A commit never waits for it,
 and at most pays for a copy of its group. Only one snapshot is in progress at a time, so memory is limited to twice the
@@ -27,6 +27,7 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
+from strandline_broker.log.epochs import LeaderEpochs
 from strandline_tiered.flush_digest import offsets_digest
 from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import collect_offsets
@@ -82,6 +83,7 @@ class _Progress:
     written: int = 0
     collect: bool = True
     warned: bool = field(default=False)
+    reported_loss: bool = False
 
 
 class OffsetSnapshots:
@@ -251,12 +253,32 @@ class OffsetSnapshots:
     async def _collect(
         self, slot: OffsetsSlot, progress: _Progress, keys: PartitionKeys, name: OffsetsName
     ) -> None:
+        if not slot.leading:
+            return
+        # The epochs are copied, because the log may be truncated while the requests are in flight.
+        log = slot.partition.log
+        epochs, log_end = LeaderEpochs(log.epochs.entries), log.end_offset
+
+        def epoch_end(epoch: int) -> int:
+            return epochs.end_offset(epoch, log_end)[1]
+
+        # Share state is loaded from its snapshot after a loss, so that snapshot is not needed afterwards.
+        is_share_state = slot.partition.topic == SHARE_GROUP_STATE
         try:
-            await collect_offsets(self._store, keys, name)
-            progress.collect = False
+            kept = await collect_offsets(self._store, keys, name, None if is_share_state else epoch_end)
         except ObjectStoreError as error:
             self.failures += 1
             logger.info("%r: cannot delete older offsets snapshots: %s", slot.partition, error)
+            return
+        progress.collect = False
+        if kept and not progress.reported_loss:
+            progress.reported_loss = True
+            logger.warning(
+                "%r: an election lost committed offsets. Their snapshot stays in the bucket: %s. "
+                "Reset the affected groups from it, and then delete it",
+                slot.partition,
+                ", ".join(map(keys.key, kept)),
+            )
 
     async def _encode(
         self, slot: OffsetsSlot, progress: _Progress, name: OffsetsName

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from strandline_broker.cluster import transitions
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SHARE_GROUP_STATE
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
 from strandline_broker.cluster.model import (
     PARTITION_SET,
     BrokerIdentity,
@@ -227,6 +227,14 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
                 transitions.ElectionResult.ELIGIBLE,
                 transitions.ElectionResult.RESTORED,
             )
+            is_loss = outcome in (
+                transitions.ElectionResult.POSSIBLE_LOSS,
+                transitions.ElectionResult.UNCLEAN,
+            )
+            if is_loss and slice_.topic_name == CONSUMER_OFFSETS:
+                text += (
+                    ". Lost group offsets are not loaded from the bucket; check them with: strandline groups"
+                )
             yield Notice(PARTITION_SET, slice_.name, f"Election{outcome}", text, warning=warning)
 
 

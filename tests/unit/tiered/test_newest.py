@@ -151,7 +151,7 @@ def test_snapshots_that_are_superseded_are_collected_and_nothing_else() -> None:
             await write_offsets(store, KEYS, replace(SNAPSHOT, name=name))
         others = [KEYS.key(ManifestName(1, 1)), KEYS.key(SegmentName(0, 1, UUID(int=3)))]
         store.objects |= dict.fromkeys(others, b"")
-        assert await collect_offsets(store, KEYS, OffsetsName(4, 2)) == 2
+        assert await collect_offsets(store, KEYS, OffsetsName(4, 2)) == []
         assert set(store.objects) == {*others, *(KEYS.key(name) for name in names[2:])}
 
     run(test())
