@@ -72,6 +72,12 @@ class Option(click.Option):
             self.opts = shown
 
 
+def check_name(kind: str, name: str | None) -> None:
+    """Raise UsageError if a name is given but empty, which usually comes from an unset shell variable."""
+    if name == "":
+        raise click.UsageError(f"the name of a {kind} must not be empty; list them with: strandline {kind}s")
+
+
 def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], Command]:
     """Add the NAME... arguments, which may also be given as `--topic` or `--group`, and pass them as `names`.
 
@@ -87,6 +93,8 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
                 *(name for text in more for name in (text.split(",") if kind == "topic" else [text])),
             ]
             names = [re.sub(rf"^{kind}s?(\.[\w.]+)?/", "", name, flags=re.IGNORECASE) for name in given]
+            for name in names:
+                check_name(kind, name)
             if required and not names:
                 raise click.UsageError(f"name a {kind}; list them with: strandline {kind}s")
             return command(*args, names=tuple(dict.fromkeys(names)), **options)
@@ -109,7 +117,9 @@ def topic_argument(command: Command) -> Command:
         given = (topic, *words) if topic else words
         if not given:
             raise click.UsageError("name the TOPIC; list topics with: strandline topics")
-        return command(*args, topic=given[0].removeprefix("topic/"), others=given[1:], **options)
+        name = given[0].removeprefix("topic/")
+        check_name("topic", name)
+        return command(*args, topic=name, others=given[1:], **options)
 
     complete = names_of("topics")
     run = click.option("-t", "--topic", hidden=True, shell_complete=complete)(run)

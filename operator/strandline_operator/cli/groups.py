@@ -17,6 +17,7 @@ from strandline_operator.cli.admin.python_client import LazyAdmin
 from strandline_operator.cli.client import (
     Option,
     Target,
+    check_name,
     cluster_options,
     find_topic,
     names_argument,
@@ -232,8 +233,8 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
         raise click.UsageError(
             f"no change given; for example: strandline groups alter {names[0]} --config share.auto.offset.reset=earliest"
         )
-    if "" in names or "" in wanted:
-        raise click.UsageError(f"the name of a {'group' if '' in names else 'config'} must not be empty")
+    if "" in wanted:
+        raise click.UsageError("the name of a config must not be empty")
     admin = target.admin()
     # All groups are validated first, so that a rejected command changes nothing.
     failures = alter_configs(admin, names, wanted, validate_only=True)
@@ -319,6 +320,7 @@ def reset(
     Their consumers must be stopped. With --topic, a group that does not exist is created, so that its first consumer starts
     at this position.
     """
+    check_name("topic", topic)
     if position is None:
         raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
     admin, cluster = _connect(target)
@@ -403,6 +405,7 @@ def _print_moves(plan: _Reset, column: str) -> None:
 @needs(group="Delete", topic="Read")
 def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
     """Delete groups and their offsets. Their consumers must be stopped."""
+    check_name("topic", topic)
     admin, cluster = _connect(target)
     found = [cluster.find(name) for name in names]
     for group in found:

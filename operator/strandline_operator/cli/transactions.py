@@ -10,7 +10,14 @@ import click
 
 from strandline_operator.cli.admin import python_client
 from strandline_operator.cli.admin import transactions as queries
-from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, find_topic, names_of
+from strandline_operator.cli.client import (
+    TIMEOUT_S,
+    Target,
+    check_name,
+    cluster_options,
+    find_topic,
+    names_of,
+)
 from strandline_operator.cli.denials import needs
 from strandline_operator.cli.output import (
     WIDE,
@@ -52,6 +59,7 @@ def transactions() -> None:
 @needs(topic="Read")
 def list_(topic: str | None, hanging: bool, output: str, target: Target) -> None:
     """List the transactional ids with the state of their latest transaction."""
+    check_name("topic", topic)
     if queries.has_offline_coordinator(target.admin()):
         warn(_OFFLINE)
     if topic is not None or hanging:
@@ -138,8 +146,9 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
 @cluster_options
 def describe(ids: Sequence[str], output: str, target: Target) -> None:
     """Show the state, producer and partitions of transactional ids."""
+    wanted = _ids(ids)
     with python_client.connect(target) as admin:
-        found = queries.describe_transactions(admin, _ids(ids))
+        found = queries.describe_transactions(admin, wanted)
     items = list(map(_object, found))
     if print_object(output, items[0] if len(ids) == 1 else {"items": items}, map(_name, found)):
         return
@@ -178,6 +187,7 @@ def abort(
 
     A hanging transaction has no transactional id. Name it with the values that `transactions list --hanging` shows.
     """
+    check_name("topic", topic)
     if name is not None and (topic, partition, start_offset) == (None, None, None):
         _abort_id(target, _ids([name])[0], yes=yes)
     elif name is None and topic is not None and partition is not None and start_offset is not None:
@@ -238,7 +248,10 @@ def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int
 
 
 def _ids(words: Sequence[str]) -> list[str]:
-    return list(dict.fromkeys(word.removeprefix("transaction/") for word in words))
+    ids = list(dict.fromkeys(word.removeprefix("transaction/") for word in words))
+    for name in ids:
+        check_name("transaction", name)
+    return ids
 
 
 def _name(transaction: queries.Transaction) -> str:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import io
+import shlex
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -12,7 +15,8 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 
 from strandline_operator.cli import main
-from strandline_operator.cli.admin import groups
+from strandline_operator.cli.admin import groups, python_client
+from strandline_operator.cli.admin.all_groups import AllGroups
 from strandline_operator.cli.client import Target, explain
 from strandline_operator.cli.positions import Kind, Position, parse
 from strandline_operator.cli.produce import InputError, parse_json, read_lines
@@ -260,3 +264,40 @@ def test_the_lag_of_an_offline_topic_is_unknown(monkeypatch: pytest.MonkeyPatch)
 def test_a_denial_does_not_name_the_request() -> None:
     error = KafkaError(KafkaError.GROUP_AUTHORIZATION_FAILED, "FindCoordinator response error: Denied.")
     assert explain(error) == "Denied; your user needs the permission Describe on the group"
+
+
+@pytest.mark.parametrize(
+    ("command", "kind"),
+    [
+        ("groups describe ''", "group"),
+        ("groups describe group/", "group"),
+        ("groups list g ''", "group"),
+        ("groups delete --group ''", "group"),
+        ("groups alter '' --config a=b", "group"),
+        ("groups reset '' --to end", "group"),
+        ("groups reset g --topic '' --to end", "topic"),
+        ("groups delete g --topic ''", "topic"),
+        ("topics describe ''", "topic"),
+        ("consume ''", "topic"),
+        ("produce ''", "topic"),
+        ("transactions list --topic ''", "topic"),
+        ("transactions abort --topic '' --partition 0 --start-offset 0", "topic"),
+        ("transactions describe ''", "transaction"),
+        ("transactions abort ''", "transaction"),
+    ],
+)
+def test_an_empty_name_is_a_usage_error(command: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Target, "admin", lambda _: pytest.fail("the command tried to connect"))
+    monkeypatch.setattr(python_client, "connect", lambda _: pytest.fail("the command tried to connect"))
+    result = CliRunner().invoke(main, shlex.split(command))
+    assert result.exit_code == 2
+    assert f"the name of a {kind} must not be empty" in result.output
+
+
+def test_a_group_with_an_empty_name_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    listed = {name: groups.GroupListing(name, "classic", "empty") for name in ("", "g")}
+    monkeypatch.setattr(groups, "list_groups", lambda _: (listed, []))
+    monkeypatch.setattr(groups, "list_other_groups", lambda _: ({}, []))
+    found, (error,) = AllGroups(None, None, SimpleNamespace(use=nullcontext)).list_all()
+    assert list(found) == ["g"]
+    assert "empty name" in error

@@ -35,7 +35,11 @@ class AllGroups:
         except click.ClickException as error:
             others, other_errors = {}, [error.message]
         # A broker that failed one client has usually failed both.
-        return others | found, errors or [f"share groups are not listed: {text}" for text in other_errors]
+        errors = errors or [f"share groups are not listed: {text}" for text in other_errors]
+        # Brokers accept commits without a group id, as Kafka does, but librdkafka rejects every request about that group.
+        if found.pop("", None) is not None:
+            errors.append("the group with an empty name is not shown; give its consumers a group.id")
+        return others | found, errors
 
     def list_consuming(self) -> tuple[dict[str, GroupListing], list[str]]:
         """Like `list_all`, without the groups that have no offsets to show, such as Kafka Connect's."""
