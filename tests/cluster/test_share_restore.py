@@ -4,7 +4,7 @@ import asyncio
 
 from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.group_requests import coordinates
+from tests.harness.group_requests import ConsumerMember, committed, coordinates
 from tests.harness.in_process import eventually, leads, run, until
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
 from tests.harness.share_client import (
@@ -20,6 +20,7 @@ from tests.harness.share_client import (
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.errors import ErrorCode
+from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.controller.flush import request_flush
 
@@ -116,5 +117,36 @@ def test_a_start_offset_beyond_the_restored_log_does_not_skip_new_records(tmp_pa
             assert (status["offsetsMovedBack"], status["exactlyOnce"]) == (1, False)
             await write(client, b"x", b"y", b"z")
             assert await receive(client) == [b"x", b"y", b"z"]
+
+    run(scenario())
+
+
+def test_a_restore_into_older_brokers_reports_share_groups_and_keeps_the_rest(tmp_path, monkeypatch):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Skipped")
+            await write(client, b"a")
+            await configure_group(client, {"share.isolation.level": "read_committed"})
+            await alter_offsets(client, {("t", 0): 1})
+            consumer = ConsumerMember("m", group="c")
+            await consumer.beat(client)
+            await consumer.commit(client, {0: 1})
+            await flush(place, broker)
+
+        async with site(tmp_path, bucket) as place:
+            _, broker, _ = await started(place, "Completed")
+            await flush(place, broker)
+            assert not place.condition("ShareGroupsNotRestored")
+
+        monkeypatch.setattr(registration, "FORMAT_VERSION", 3)
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Completed")
+            await until(lambda: place.condition("Ready").get("status") == "True")
+            message = place.condition("ShareGroupsNotRestored").get("message", "")
+            assert message.startswith("broker 0: an older version cannot load share groups")
+            assert message in place.condition("Ready")["message"]
+            assert await committed(client, group="c") == {("t", 0): 1}
+            assert broker.view.state.group_configs == {"g": {"share.isolation.level": "read_committed"}}
 
     run(scenario())

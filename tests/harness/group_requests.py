@@ -155,7 +155,9 @@ class ConsumerMember:
         return response
 
     async def commit(self, client, offsets):
-        body = commit_body(offsets, member_id=self.member_id, generation=self.epoch)
+        body = commit_body(
+            offsets, member_id=self.member_id, generation=self.epoch, group=self._fields["group_id"]
+        )
         return await ask(client, ApiKey.OFFSET_COMMIT, body)
 
 

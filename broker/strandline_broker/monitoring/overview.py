@@ -102,6 +102,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "InternalError": "Check the operator's log.",
     "InvalidConfig": "Correct the setting that the message names.",
     "AccessRulesIgnored": "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
+    "ShareGroupsNotRestored": "Restore again with a newer spec.image, or upgrade and reset the share groups.",
     "MachinesShared": "Add machines, or accept that one failure may affect two replicas.",
     "NoListener": "Add a listener with authentication to the Cluster, or remove the password from the User.",
     "NotEnoughBrokers": "Add brokers, or lower the topic's number of replicas.",

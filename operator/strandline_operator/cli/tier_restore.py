@@ -234,6 +234,7 @@ async def _plan_and_copy(
     notes = (
         *_placement_notes(topics.topics, brokers, target),
         *_check_authorization(target, cluster, contents),
+        *_share_group_notes(offsets),
     )
     topics = replace(topics, notes=(*topics.notes, *notes))
     objects = make_objects(
@@ -314,6 +315,15 @@ def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) 
             )
     if target.layout is None:
         yield f"the Cluster needs spec.replicas of at least {brokers}, and this bucket and prefix in spec.tiering"
+
+
+def _share_group_notes(offsets: OffsetsPlan) -> Iterator[str]:
+    # The brokers do not exist yet, so their version cannot be checked.
+    if any(group.restored for group in offsets.share_groups):
+        yield (
+            "start the new cluster with brokers of this version or a newer one: older brokers do not load the share "
+            "groups, and a later upgrade does not load them either"
+        )
 
 
 @contextlib.asynccontextmanager

@@ -61,6 +61,7 @@ class Reason(StrEnum):
     TRANSACTIONS_STUCK = "TransactionsStuck"
     RESTORING = "Restoring"
     RESTORE_STALLED = "RestoreStalled"
+    SHARE_GROUPS_NOT_RESTORED = "ShareGroupsNotRestored"
     DELETING = "Deleting"
     NOT_UNDELETED = "NotUndeleted"
 

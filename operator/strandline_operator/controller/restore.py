@@ -9,10 +9,12 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    SHARE_GROUPS_VERSION,
     TOPIC_FINALIZER,
     Cluster,
     ClusterState,
@@ -26,7 +28,7 @@ from strandline_broker.cluster.restore_status import (
     RestoreStatus,
 )
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.conditions import Finding, Problem, Reason
+from strandline_operator.controller.conditions import Finding, Problem, Reason, name_brokers
 from strandline_operator.controller.world import World
 
 RESTORED: Final = "Restored"
@@ -111,6 +113,25 @@ def problems(world: World) -> list[Problem]:
     if status.phase is RestorePhase.STALLED:
         return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
     return [Problem(Reason.RESTORING, message)]
+
+
+def share_group_problems(world: World) -> list[Problem]:
+    """Return a problem if a restored cluster has share state and brokers that cannot load it.
+
+    Such a broker reports that the partitions have recovered, and leaves them empty. Withholding their election would keep
+    every broker unready, which also blocks the upgrade.
+    """
+    if world.state is None or not world.state.restored_at_ms or world.live_sets(SHARE_GROUP_STATE) is None:
+        return []
+    older = sorted(key for key, lease in world.leases.items() if lease.format_version < SHARE_GROUPS_VERSION)
+    if not older:
+        return []
+    message = (
+        f"{name_brokers(older)}: an older version cannot load share groups from the bucket. If the restored cluster began "
+        "with that version, their start offsets are missing, even after an upgrade. To keep them, restore the old cluster "
+        "again with a newer spec.image; otherwise upgrade, and reset the groups before their consumers start"
+    )
+    return [Problem(Reason.SHARE_GROUPS_NOT_RESTORED, message, ready=True, note=True, shown_in_ready=True)]
 
 
 def findings(world: World) -> list[Finding]:

@@ -254,7 +254,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         for one in others
     ]
     problems += [*partition_problems(counts), *bucket_problems(world), *_access_problems(world)]
-    problems += _stuck_transactions(world)
+    problems += [*_stuck_transactions(world), *restore.share_group_problems(world)]
     headcount = "1 broker runs" if running == 1 else f"{running} brokers run"
     if missing:
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"

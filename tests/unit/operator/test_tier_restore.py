@@ -11,6 +11,7 @@ from uuid import UUID, uuid4
 
 import pytest
 from click.testing import CliRunner, Result
+from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.operator.restorable_bucket import fill_bucket
 from tests.harness.tiered.bucket_support import (
     OFFSETS,
@@ -18,7 +19,7 @@ from tests.harness.tiered.bucket_support import (
     ORDERS,
 )
 
-from strandline_broker.cluster.internal_topics import partition_for
+from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
@@ -35,7 +36,7 @@ from strandline_operator.cli.layout import CLUSTER_NAME, DataDir
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.inspection import read_manifest, read_offsets
 from strandline_tiered.keys import ManifestName, OffsetsName, TopicKeys
-from strandline_tiered.offsets_snapshot import TopicPartition
+from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
 
 
 @pytest.fixture
@@ -101,6 +102,16 @@ def test_a_dry_run_shows_everything_and_writes_nothing(bucket: Path, data_dir: P
     assert any(line.startswith("exactly-once does not survive a restore") for line in lines)
     assert not data_dir.exists()
     assert sorted(bucket.rglob("*")) == before
+
+
+def test_restored_share_groups_come_with_a_note_about_older_brokers(bucket: Path, data_dir: Path) -> None:
+    note = "older brokers do not load the share groups"
+    assert note not in restore(bucket, data_dir, "--dry-run").output
+    keys = TopicKeys(OLD, SHARE_GROUP_STATE, UUID(int=9)).partition(0)
+    start = {TopicPartition(str(ORDERS.topic_id), 0): CommittedOffset(5, 4, "", -1, topic_id=ORDERS.topic_id)}
+    snapshot = OffsetsSnapshot(0, OffsetsName(1, 1), 1, {"workers": start})
+    asyncio.run(write_offsets(DirectoryStore(bucket), keys, snapshot))
+    assert note in restore(bucket, data_dir, "--dry-run").output
 
 
 def test_the_store_and_the_bucket_have_everything_afterwards(bucket: Path, data_dir: Path) -> None:
