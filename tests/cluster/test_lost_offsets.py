@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from tests.harness import in_process
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import ask, commit_body, committed, coordinator, rows
 from tests.harness.in_process import eventually, run, until
@@ -13,6 +14,7 @@ from strandline_broker.cluster.model import PARTITION_SET
 from strandline_broker.errors import ErrorCode
 from strandline_broker.tiering import offset_snapshots
 from strandline_broker.wire.apis import ApiKey
+from strandline_operator.controller.loop import Controller
 from strandline_tiered.offsets_snapshot import TopicPartition, decode_offsets
 
 
@@ -69,5 +71,12 @@ def test_only_a_snapshot_of_lost_commits_is_kept_and_reported(tmp_path, monkeypa
             assert (key in bucket.objects) == is_lost
             assert sum(key.endswith(".offsets") for key in bucket.objects) == 2 + is_lost
 
+    notices = []
+    monkeypatch.setattr(
+        in_process,
+        "Controller",
+        lambda *args, **parts: Controller(*args, **parts | {"notify": notices.append}),
+    )
     monkeypatch.setattr(offset_snapshots, "COLLECT_EVERY", 1)
     run(scenario())
+    assert any("offsets are not loaded from the bucket" in notice.message for notice in notices) == is_lost
