@@ -20,13 +20,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.crash.cluster_state import wait_until_well
+from tests.crash.cluster_state import Snapshot, wait_until_well
 from tests.crash.faults import Site, kill_leader
 from tests.crash.nemesis import WELL_S, run_program, say
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.crash.nemesis_load import TOPIC, LoadPlan, NemesisLoad
 from tests.crash.nemesis_report import NemesisOutcome
 from tests.crash.replica_logs import compare_all
+from tests.crash.storm_check import Place
 from tests.harness.ports import reserve_ports
 
 STEP_S = 240.0
@@ -152,9 +153,10 @@ def take(
 ) -> list[str]:
     """Perform one step and return the violations."""
     begun = time.monotonic()
+    replicas = _replicas(cluster.state())
     command = _scale(cluster, step.brokers)
     try:
-        if step.fault and not _moves(cluster, command):
+        if step.fault and not _moves(cluster, command, replicas):
             return [f"{before} -> {step.brokers}: nothing moved that {step.fault} could disturb"]
         if step.fault == "kill leader":
             kill_leader(Site(cluster, TOPIC), random.Random(plan.load.seed))
@@ -201,11 +203,19 @@ def _scale(cluster: NemesisCluster, brokers: int) -> subprocess.Popen[str]:
     )
 
 
-def _moves(cluster: NemesisCluster, command: subprocess.Popen[str]) -> bool:
-    """Wait until a partition moves; return False if none did before the command ended."""
+def _replicas(state: Snapshot) -> dict[Place, set[int]]:
+    return {place: set(found.replicas) for place, found in state.partitions.items()}
+
+
+def _moves(cluster: NemesisCluster, command: subprocess.Popen[str], before: dict[Place, set[int]]) -> bool:
+    """Wait until a partition moves; return False if none did before the command ended.
+
+    A small partition can move between two polls, so replicas that differ from `before` count too.
+    """
     deadline = time.monotonic() + BEGUN_S
     while time.monotonic() < deadline and command.poll() is None:
-        if any(state.adding or state.target for state in cluster.state().partitions.values()):
+        state = cluster.state()
+        if _replicas(state) != before or any(one.adding or one.target for one in state.partitions.values()):
             return True
         time.sleep(0.01)
     return False

@@ -14,6 +14,7 @@ reports every violation. Writers write transactions to several partitions of one
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -42,6 +43,8 @@ class Life(NamedTuple):
     name: str
     ready_at: float
     commits: Sequence[tuple[float, float]]
+    init_began_at: float = math.inf
+    """When the initialization began. The default is for histories whose `ready_at` follows the order of the epochs."""
 
 
 class Scan(NamedTuple):
@@ -195,6 +198,8 @@ def _check_fencing(lives: Iterable[Life], verdict: TransactionVerdict) -> None:
     for same in by_id.values():
         same.sort(key=lambda life: life.ready_at)
         for life, successor in pairwise(same):
+            if successor.init_began_at < life.ready_at:
+                continue  # The initializations overlapped, so either process may have the newer epoch.
             late = [begun for begun, _ in life.commits if begun > successor.ready_at]
             if late:
                 after_s = late[0] - successor.ready_at

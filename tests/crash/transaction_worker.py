@@ -8,7 +8,7 @@ before and after each request, so that the history is complete when the process 
 
 | event | further fields |
 |---|---|
-| ready | |
+| ready | the time at which the initialization began |
 | begin | transaction, [partition of each record, ...] |
 | commit, committed, abort, aborted | transaction |
 | fatal | error |
@@ -82,8 +82,9 @@ class Client:
             }
         )
         self._number = 0
+        began_at = time.monotonic()
         self.retry(self.producer.init_transactions)
-        self.note("ready")
+        self.note("ready", began_at)
 
     def note(self, event: str, *fields: object) -> None:
         """Write a line into the journal."""

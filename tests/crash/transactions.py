@@ -25,7 +25,7 @@ import tempfile
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -124,7 +124,7 @@ class Clients:
         self._folder = folder
         self._lives: Counter[str] = Counter()
         self.running: dict[str, subprocess.Popen[bytes]] = {}
-        self.replaced: list[subprocess.Popen[bytes]] = []
+        self.replaced: list[tuple[str, subprocess.Popen[bytes]]] = []
         self.writers = [f"writer-{number}" for number in range(plan.writers)]
         self.copiers = [f"copier-{number}" for number in range(plan.copiers)]
 
@@ -171,25 +171,29 @@ class Clients:
     def replace(self, name: str) -> subprocess.Popen[bytes]:
         """Start a successor of a paused process, and return the paused process."""
         former = self.running.pop(name)
-        self.replaced.append(former)
+        self.replaced.append((name, former))
         self.tend([name])
         return former
 
-    def finish(self, names: Iterable[str]) -> list[str]:
-        """Let the clients finish their transactions and exit. Kill those that take too long, and return them."""
-        processes = {name: self.running.pop(name) for name in names if name in self.running}
-        for process in processes.values():
+    def finish(self, names: Collection[str]) -> list[str]:
+        """Let the clients finish their transactions and exit. Kill those that take too long, and return them.
+
+        This includes replaced processes. If one was paused before it initialized, it fences its successor and continues.
+        """
+        processes = [(name, self.running.pop(name)) for name in names if name in self.running]
+        processes += [(name, process) for name, process in self.replaced if name in names]
+        for _, process in processes:
             assert process.stdin is not None
             try:
                 process.stdin.write(b"finish\n")
             except BrokenPipeError:
                 continue  # the process has already exited
         deadline = time.monotonic() + STUCK_S
-        return [name for name, process in processes.items() if not _ends(process, deadline)]
+        return [name for name, process in processes if not _ends(process, deadline)]
 
     def discard(self) -> None:
         """Kill all remaining processes."""
-        for process in (*self.running.values(), *self.replaced):
+        for _, process in (*self.running.items(), *self.replaced):
             _ends(process, 0)
         self.running.clear()
         self.replaced.clear()
@@ -440,7 +444,7 @@ class JournalReader:
         for line in path.read_bytes().split(b"\n")[:-1]:
             event, at, life, *fields = json.loads(line)
             if event == "ready":
-                self._history.lives.append(Life(life.rpartition(".")[0], life, at, commits))
+                self._history.lives.append(Life(life.rpartition(".")[0], life, at, commits, *fields))
             elif event == "begin":
                 open_[fields[0]] = Transaction(*fields)
             elif event == "commit":

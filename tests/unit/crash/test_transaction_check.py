@@ -99,3 +99,7 @@ def test_a_client_that_commits_beside_its_successor_is_found(history: Transactio
     assert counts(history) == {}, "the commit began before"
     history.lives[0] = Life("w", "w.1", 1.0, [(3.1, 3.2)])
     assert counts(history) == {"not fenced": 1}
+    history.lives[1] = Life("w", "w.2", 3.0, [], init_began_at=2.0)
+    assert counts(history) == {"not fenced": 1}
+    history.lives[1] = Life("w", "w.2", 3.0, [], init_began_at=0.5)
+    assert counts(history) == {}, "w.2 may have been initialized first, and paused before it was ready"
