@@ -50,9 +50,9 @@ def test_killing_a_leader_loses_nothing_and_leaves_equal_replicas(tmp_path: Path
 # -- the tools of faults -----------------------------------------------------------------------------------------------
 
 
-def _reaches(network: Netns, broker: int, address: tuple[str, int]) -> bool:
-    """Say whether a connection from a broker's namespace comes about."""
-    program = f"import socket; socket.create_connection({address!r}, timeout=0.5)"
+def _reaches(network: Netns, broker: int, address: tuple[str, int], timeout_s: float = 60.0) -> bool:
+    """Return whether a process in a broker's namespace can connect to an address."""
+    program = f"import socket; socket.create_connection({address!r}, timeout={timeout_s})"
     command = ["ip", "netns", "exec", network.namespace(broker), sys.executable, "-I", "-c", program]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
     assert done.returncode == 0 or "TimeoutError" in done.stderr, done.stderr
@@ -66,7 +66,7 @@ def test_each_direction_of_a_link_can_be_cut_and_healed() -> None:
         assert _reaches(network, 0, address)
         for sender, receiver in ((0, HOST), (HOST, 0)):
             network.block(sender, receiver)
-            assert not _reaches(network, 0, address)
+            assert not _reaches(network, 0, address, timeout_s=0.5)
             assert _reaches(network, 1, address), "only one link is cut"
             network.unblock(sender, receiver)
             assert _reaches(network, 0, address)

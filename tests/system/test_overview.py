@@ -157,6 +157,7 @@ def test_moves_of_a_rebalance_are_counted_by_where_partitions_are(tmp_path: Path
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, 1)
             assert await three.write(b"x") == [0]
+            await three.made.stop_controller()  # It would overwrite the statuses that this test writes.
             state = three.brokers[0].view.partition(TOPIC, 0)
             assert state is not None
             there, elsewhere = (

@@ -59,8 +59,12 @@ def write_transactions(bootstrap: str) -> None:
         aborting.abort_transaction(READ_S)
         committing.commit_transaction(READ_S)
     plain = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True})
-    for key in (LAST, *[b"seals the segment"] * 10):
-        plain.produce(TOPIC, FILLING, key)
+    plain.produce(TOPIC, FILLING, LAST)
+    plain.flush(READ_S)
+    # Markers are written after a transaction's response, and must be in the segment that is sealed next.
+    read(bootstrap, "read_committed", 0)
+    for _ in range(10):
+        plain.produce(TOPIC, FILLING, b"seals the segment")
         plain.flush(READ_S)
 
 

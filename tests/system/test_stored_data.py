@@ -9,11 +9,21 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaError,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 DATA = Path(__file__).with_name("data")
+# Leaders would move ten seconds after the start, and librdkafka's admin client does not retry when a coordinator moves.
+OPTIONS = ("--config", "auto.leader.rebalance.enable=false")
 
 
 @pytest.fixture(scope="module")
@@ -21,25 +31,26 @@ def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("stored")
     with tarfile.open(DATA / "format-1.tar.xz") as archive:
         archive.extractall(folder, filter="data")
-    with DevCluster(folder, brokers=3) as running:
+    with DevCluster(folder, brokers=3, options=OPTIONS) as running:
         yield running
 
 
 def records(cluster, topic, partition):
     """Return everything that a partition holds."""
     consumer = Consumer(
-        {"bootstrap.servers": cluster.bootstrap, "group.id": "test", "enable.auto.commit": False}
+        {
+            "bootstrap.servers": cluster.bootstrap,
+            "group.id": "test",
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+        }
     )
     try:
-        place = TopicPartition(topic, partition, OFFSET_BEGINNING)
-        _, end = consumer.get_watermark_offsets(place, timeout=30)
-        consumer.assign([place])
+        consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
         found = []
-        while not found or found[-1].offset() + 1 < end:
-            message = consumer.poll(30)
-            assert message is not None, f"silence after {len(found)} records, before offset {end}"
-            assert message.error() is None, message.error()
+        while (message := consumer.poll(HANG_TIMEOUT_S)).error() is None:
             found.append(message)
+        assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
         return found
     finally:
         consumer.close()

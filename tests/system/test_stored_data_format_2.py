@@ -36,6 +36,8 @@ from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 from strandline_broker.wire.apis import ApiKey
 
 ARCHIVE = Path(__file__).with_name("data") / "format-2.tar.xz"
+# Leaders would move ten seconds after the start, and librdkafka's admin client does not retry when a coordinator moves.
+OPTIONS = ("--config", "auto.leader.rebalance.enable=false")
 COMMITTED = [number for number in range(60) if number % 3 != 2]
 UNDELETE = """
 apiVersion: strandline.io/v1alpha1
@@ -55,7 +57,9 @@ def cluster(tmp_path_factory, sasl_port):
     folder = tmp_path_factory.mktemp("stored")
     with tarfile.open(ARCHIVE) as archive:
         archive.extractall(folder, filter="data")
-    with DevCluster(folder, options=("--listener", f"SASL_PLAINTEXT://127.0.0.1:{sasl_port}")) as running:
+    with DevCluster(
+        folder, options=(*OPTIONS, "--listener", f"SASL_PLAINTEXT://127.0.0.1:{sasl_port}")
+    ) as running:
         yield running
 
 

@@ -10,7 +10,7 @@ from tests.harness.pages import ROOT, commands, run
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
-from strandline_broker.cluster.model import ACCESS_RULES, TOPIC, USER
+from strandline_broker.cluster.model import TOPIC, USER
 from strandline_operator.cli.layout import open_store
 from strandline_operator.cli.summary import condition
 
@@ -30,6 +30,18 @@ def reasons(data_dir, *namespaces):
     return {condition(obj.get("status") or {}, "Ready").get("reason") for obj in objects}
 
 
+def run_until(directory, line, accept):
+    """Repeat a command until `accept` is true for its result, and return that result."""
+    results = []
+
+    def is_accepted():
+        results.append(run(directory, line))
+        return accept(results[-1])
+
+    wait_for(is_accepted, lambda: results[-1])
+    return results[-1]
+
+
 def test_the_guide_runs(tmp_path):
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     data_dir = tmp_path / ".strandline"
@@ -38,12 +50,14 @@ def test_the_guide_runs(tmp_path):
         DevCluster(data_dir, options=("--listener", f"SASL_PLAINTEXT://localhost:{port}")),
     ):
         for command in commands("docs/guides/tenants.md"):
-            done = run(tmp_path, command.line)
+            # Brokers load credentials and ACLs after the objects are Ready, and deny a client until then.
+            if "--properties" in command.line:
+                done = run_until(tmp_path, command.line, lambda done: done.returncode == 0)
+            else:
+                done = run(tmp_path, command.line)
             assert command.matches(done.stdout), (command.line, done.stdout, done.stderr)
             assert done.returncode == 0, done.stderr
             wait_for(lambda: reasons(data_dir, "shop", "billing") == {"Ready"})
-            if "sharedWith" in command.line:
-                wait_for(lambda: str(stored(data_dir, ACCESS_RULES)).count("shop.orders") == 2)
 
         for words in ("topic shop.orders", "shop.orders"):
             assert "sharedWith" in run(tmp_path, f"strandline describe {words} -n shop").stdout
@@ -57,9 +71,12 @@ def test_the_guide_runs(tmp_path):
         outsider = "sed 's/shop/other/g' examples/tenants/shop.yaml"
         assert run(tmp_path, f"{outsider} | strandline apply -f -").returncode == 0
         wait_for(lambda: reasons(data_dir, "other") == {"NamespaceNotAllowed"})
-        status = run(tmp_path, "strandline status").stdout
-        assert ", 2 topics, " in status
-        assert 'tenant shop (prefix "shop."): topics 1 of 10, partitions 1 of 50' in status
-        assert "Topic other/other.orders: NamespaceNotAllowed" in status
+        # The usage is in the Cluster's status, whose writes are rate-limited.
+        lines = (
+            ", 2 topics, ",
+            'tenant shop (prefix "shop."): topics 1 of 10, partitions 1 of 50',
+            "Topic other/other.orders: NamespaceNotAllowed",
+        )
+        run_until(tmp_path, "strandline status", lambda done: all(line in done.stdout for line in lines))
         done = run(tmp_path, f"{outsider} | sed 's/, namespace: kafka//' | strandline apply -f -")
         assert "set spec.clusterRef.namespace to default" in done.stderr

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from tests.harness.net import idle_clock
 from tests.harness.net.certificates import Authority
 
 from strandline_broker.authentication.token_issuer import _trust
@@ -63,18 +64,19 @@ def test_listener(issued, is_trusted: bool, tmp_path: Path) -> None:
     brokers = Authority(tmp_path, "brokers")
     client.load_verify_locations(brokers.ca_path)
     client.load_cert_chain(leaf.cert_path, leaf.key_path)
-    assert asyncio.run(is_served(brokers.issue("broker", "broker", client_ca=ca_file), client)) == is_trusted
+    server = brokers.issue("broker", "broker", client_ca=ca_file)
+    assert idle_clock.run(is_served(server, client)) == is_trusted
 
 
 def test_kubernetes_api(issued, is_trusted: bool, tmp_path: Path) -> None:
     ca_file, leaf = issued
     client = _tls(tmp_path, {"certificate-authority": str(ca_file)}, {})
-    assert asyncio.run(is_served(leaf, client)) == is_trusted
+    assert idle_clock.run(is_served(leaf, client)) == is_trusted
 
 
 def test_token_issuer(issued, is_trusted: bool) -> None:
     ca_file, leaf = issued
-    assert asyncio.run(is_served(leaf, _trust(str(ca_file)))) == is_trusted
+    assert idle_clock.run(is_served(leaf, _trust(str(ca_file)))) == is_trusted
 
 
 def test_bucket(issued, is_trusted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,4 +95,4 @@ def test_bucket(issued, is_trusted: bool, monkeypatch: pytest.MonkeyPatch) -> No
             await store.close()
             return bool(requests)
 
-    assert asyncio.run(scenario()) == is_trusted
+    assert idle_clock.run(scenario()) == is_trusted

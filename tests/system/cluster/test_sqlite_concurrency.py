@@ -7,6 +7,7 @@ import contextlib
 import json
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 from tests.harness.cluster.store_contract import collect, names
@@ -107,13 +108,15 @@ def test_a_watch_sees_what_another_process_writes(tmp_path: Path) -> None:
 def test_a_busy_writer_does_not_starve_other_writers(tmp_path: Path) -> None:
     async def body() -> None:
         path = tmp_path / "cluster.db"
-        # As much work as very large objects make.
-        busy, other = SqliteStore(path, validator=lambda *_: sum(range(400_000))), SqliteStore(path)
+        other_has_written = threading.Event()
+        # Each write holds the lock for 0.1 s, as a very large object does, until the other writer has succeeded.
+        busy, other = SqliteStore(path, validator=lambda *_: other_has_written.wait(0.1)), SqliteStore(path)
         await busy.list(TOPIC)
-        many = [asyncio.create_task(busy.create(TOPIC, topic_object(f"t{n}"))) for n in range(100)]
+        many = [asyncio.create_task(busy.create(TOPIC, topic_object(f"t{n}"))) for n in range(200)]
         await many[0]
         await other.create(TOPIC, topic_object("one"))
         assert not many[-1].done()
+        other_has_written.set()
         await asyncio.gather(*many)
         versions = [int(task.result()["metadata"]["resourceVersion"]) for task in many]
         assert versions == sorted(versions)

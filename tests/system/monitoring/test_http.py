@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.harness.net import idle_clock
+from tests.harness.ports import reserve_ports
 from tests.harness.server.fake_broker import Replicas, fake_broker
 
 from strandline_broker.cluster.model import (
@@ -481,8 +482,7 @@ def test_no_connection_is_closed_below_the_limit(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
 def test_an_empty_host_listens_on_ipv4_and_ipv6() -> None:
     async def main() -> None:
-        with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as free:
-            port = free.getsockname()[1]
+        port = reserve_ports()
         server = HttpServer(fake_broker())
         await server.start("", port)
         try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import hashlib
@@ -12,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
+from tests.harness.net.support import until
 from tests.harness.tiered.store_contract import FileLike, pattern, run
 
 from strandline_tiered import s3_client
@@ -191,8 +191,7 @@ def test_rejected_credentials_leak_no_client(monkeypatch: pytest.MonkeyPatch) ->
             store = S3Store(S3Config("b", endpoint_url=address))
             for _ in range(5):
                 assert await missing(store) == "InvalidAccessKeyId"
-                await asyncio.sleep(0.01)  # for the server to hear that a connection ended
-            assert server.open_connections == 1
+            await until(lambda: server.open_connections == 1)
             monkeypatch.setenv("AWS_ACCESS_KEY_ID", "first")
             assert await missing(store) == "NoSuchObject"
             await store.close()

@@ -93,8 +93,10 @@ def store_of(endpoint: str, bucket: str, **options: Any) -> S3Store:
     return S3Store(S3Config(bucket, endpoint_url=endpoint, **options))
 
 
-def quick(store: S3Store) -> RetryingStore:
-    return RetryingStore(store, RetryPolicy(deadline_s=60, attempt_timeout_s=2, first_wait_s=0.001))
+def quick(store: S3Store, *, stalls: bool = False) -> RetryingStore:
+    """Retry without a pause. Only a test that `stalls` a request needs an attempt to time out."""
+    policy = RetryPolicy(deadline_s=120, attempt_timeout_s=2 if stalls else 60, first_wait_s=0.001)
+    return RetryingStore(store, policy)
 
 
 def of_method(method: str) -> Callable[[Request], bool]:
@@ -160,7 +162,7 @@ def test_a_read_survives_network_faults(endpoint: str, bucket: str, harm: Harm) 
         script = [harm] if harm in (Harm.TWICE, Harm.STALL) else [harm, harm]
         proxy = S3FaultProxy(endpoint, script, of_method("GET"))
         async with proxy.serving() as address:
-            store = quick(store_of(address, bucket))
+            store = quick(store_of(address, bucket), stalls=harm is Harm.STALL)
             assert await store.get("a", 1000, 2_000_000) == data[1000:2_000_000]
             assert proxy.harmed == script
             # aiohttp itself repeats a read once whose connection was lost before the first byte.
@@ -198,7 +200,7 @@ def test_an_upload_survives_network_faults(endpoint: str, bucket: str, harm: Har
             endpoint, [None, *repeated] if size > MIN_PART_BYTES else [harm], of_method("PUT")
         )
         async with proxy.serving() as address:
-            store = quick(store_of(address, bucket))
+            store = quick(store_of(address, bucket), stalls=harm is Harm.STALL)
             await store.put("a", FileLike(data))
             assert await store.get("a") == data
             landed = await proxy.land()
@@ -367,7 +369,7 @@ def test_a_segment_is_read_despite_every_response_fault(endpoint: str, bucket: s
         await direct.close()
         proxy = S3FaultProxy(endpoint, harms, of_method("GET"))
         async with proxy.serving() as address:
-            store = quick(store_of(address, bucket))
+            store = quick(store_of(address, bucket), stalls=True)
             config = ReaderConfig(memory_bytes=16 * MIB, chunk_bytes=MIB, max_requests=4)
             reader = RemoteReader(store, config)
             segment = SegmentRef("s", made.size, made.log_bytes)
