@@ -9,6 +9,7 @@ from tests.crash.restore_run import in_bucket
 from tests.crash.tiering_run import TOPIC
 from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import wait_for
 
 RECORDS = [f"record {number}" for number in range(20)]
 TEXT = "".join(f"{record}\n" for record in RECORDS)
@@ -46,7 +47,10 @@ def test_delete_prints_the_command_that_undoes_it(data_dir):
     assert "will be erased in 24h" in deleted.stderr
     _, *words = shlex.split(deleted.stderr.rpartition("until then: ")[2])
     assert strandline(*words) == "topic/kept undeleted\n"
-    assert strandline("consume", "kept", "--data-dir", data_dir) == TEXT
+    # The command writes to the cluster store, and the broker learns of the change shortly afterwards.
+    consume = ("consume", "kept", "--data-dir", data_dir)
+    wait_for(lambda: "there is no topic kept" not in invoke(*consume).stderr)
+    assert strandline(*consume) == TEXT
     assert "retention.ms=-1" in strandline("describe", "kept", "--data-dir", data_dir)
 
 

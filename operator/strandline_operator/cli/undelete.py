@@ -102,7 +102,7 @@ async def _undelete(
     topic_id: str | None,
     is_running: Callable[[], bool],
 ) -> None:
-    world = await read_world(store, cluster)
+    world = await _read_after_deletions(store, cluster, names, is_running)
     if world.cluster is None:
         raise click.ClickException(f"there is no Cluster {cluster}")
     chosen = [_choose(world, name, topic_id) for name in names]
@@ -116,6 +116,22 @@ async def _undelete(
             click.echo(f"topic/{sets.topic_name} undeleted")
         else:
             click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
+
+
+async def _read_after_deletions(
+    store: ClusterStore, cluster: str, names: Sequence[str], is_running: Callable[[], bool]
+) -> World:
+    """Read the cluster, after waiting up to `TIMEOUT_S` for the controller to remove the deleted Topics of these names.
+
+    DeleteTopics responds as soon as a topic is hidden, which is before the controller removes the Topic's finalizer.
+    """
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        world = await read_world(store, cluster)
+        is_deleting = any(owner is not None and owner.deleting for owner in map(world.owner, names))
+        if not is_deleting or not is_running() or time.monotonic() > deadline:
+            return world
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _choose(world: World, name: str, topic_id: str | None) -> TopicSets:

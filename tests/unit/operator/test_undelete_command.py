@@ -1,12 +1,14 @@
 """`strandline topics undelete`, and the warning of `strandline topics delete`."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_broker.cluster.model import TOPIC
+from strandline_operator.cli.layout import DataDir
 from strandline_operator.cli.undelete import deletion_warnings
 
 SPEC = {"partitions": 4, "replicas": 3, "config": {"cleanup.policy": "compact"}}
@@ -38,6 +40,21 @@ def test_a_topic_comes_back_as_it_was(cluster):
     assert (topic["status"]["topicId"], topic["status"]["replicas"]) == (topic_id, 3)
     assert SPEC.items() <= topic["spec"].items()
     assert "topic Orders_v1 is not deleted" in undelete(cluster, "Orders_v1").stderr
+
+
+def test_the_command_waits_until_the_controller_has_finished_the_deletion(cluster, monkeypatch):
+    cluster.add_topic("orders", deletionPolicy="Delete")
+    topic = cluster.get(TOPIC, "orders")
+    cluster.use(lambda store: store.delete_if(TOPIC, "orders", uid=topic["metadata"]["uid"]))
+
+    async def run_controller(_delay_s):
+        await asyncio.to_thread(cluster.settle)
+
+    monkeypatch.setattr(DataDir, "in_use", lambda _: True)
+    monkeypatch.setattr("strandline_operator.cli.undelete.asyncio", SimpleNamespace(sleep=run_controller))
+    assert undelete(cluster, "orders").output == "topic/orders undeleted\n"
+    cluster.settle()
+    assert cluster.get(TOPIC, "orders")["status"]["topicId"] == topic["status"]["topicId"]
 
 
 def test_a_new_topic_of_the_same_name_is_left_alone(cluster):
