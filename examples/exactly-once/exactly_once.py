@@ -47,8 +47,9 @@ def book(client: dict[str, Any], rng: random.Random) -> None:
 
 
 def ends(client: dict[str, Any]) -> list[TopicPartition]:
-    """Return the end offsets of the bookings."""
-    with closing(Consumer({**client, "group.id": "auditor"})) as consumer:
+    """Return the end offsets of the bookings, including those of unfinished transactions."""
+    reader = {"group.id": "auditor", "isolation.level": "read_uncommitted"}
+    with closing(Consumer({**client, **reader})) as consumer:
         partitions = consumer.list_topics(BOOKINGS, timeout=10).topics[BOOKINGS].partitions
         places = [TopicPartition(BOOKINGS, number) for number in partitions]
         return [
@@ -61,17 +62,18 @@ def balances(client: dict[str, Any], since: list[TopicPartition], isolation: str
     """Return the account balances that a consumer with this isolation level computes from the bookings."""
     found = Counter(dict.fromkeys(ACCOUNTS, START))
     reader = {"group.id": "auditor", "isolation.level": isolation, "enable.partition.eof": True}
-    left = len(since)
+    # A commit returns before its records are visible to `read_committed`, so the first end of a partition may be too early.
+    left = {place.partition: place.offset for place in ends(client)}
     with closing(Consumer({**client, **reader, "enable.auto.commit": False})) as consumer:
         consumer.assign(since)
         while left:
             for message in consumer.consume(1000, timeout=0.1):
                 if not message.error():
                     found[message.key().decode()] += int(message.value())
-                elif message.error().code() == KafkaError._PARTITION_EOF:
-                    left -= 1
-                else:
+                elif message.error().code() != KafkaError._PARTITION_EOF:
                     raise KafkaException(message.error())
+                elif message.offset() >= left.get(message.partition(), 0):
+                    left.pop(message.partition(), None)
     return found
 
 
