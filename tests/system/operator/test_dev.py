@@ -42,6 +42,7 @@ import sys
 from strandline_operator.cli import main
 from strandline_operator.cli.dev import processes
 fail = {fail!r}
+processes.STABLE_AFTER_S = 3600.0  # An exit counts as a failed start, however slow the machine is.
 processes.broker_command = lambda settings: [sys.executable, {fake!r}, *fail, *settings]
 main(prog_name="strandline")
 """
@@ -290,9 +291,9 @@ def test_manifests_are_followed(tmp_path: Path) -> None:
         assert set(topics(data)) == {"orders", "clicks"}, (
             "nothing is pruned while a file cannot be understood"
         )
-        (manifests / "bad.yaml").unlink()
         orders.write_text(TOPIC % ("orders", 5))
         dev.line("topic/orders configured")
+        (manifests / "bad.yaml").unlink()
         dev.line("topic/clicks deleted: its manifest was removed")
         dev.line("Retained: topic clicks stays")
         eventually(dev, lambda: set(topics(data)) == {"orders"})
@@ -330,8 +331,7 @@ def test_leaderships_move_when_brokers_die_and_when_they_are_held_up(tmp_path: P
         _, out, _ = strandline("status", "-o", "json", "--data-dir", str(data))
         return {broker["broker"]: broker["state"] for broker in json.loads(out)["brokers"]}
 
-    options = ("--brokers", "3", "--config", "lease_duration_ms=3000", "--config", "lease_renew_ms=500")
-    with running(data, *options, "--manifests", str(manifests)) as dev:
+    with running(data, "--brokers", "3", "--manifests", str(manifests)) as dev:
         assert leaders() == {0, 1, 2}
         # The end of a process is seen at once.
         pid = dev.pid(0)
@@ -341,12 +341,12 @@ def test_leaderships_move_when_brokers_die_and_when_they_are_held_up(tmp_path: P
         eventually(dev, lambda: all(p["isr"][0]["broker"] != 0 for p in partitions()))
         assert all(p["state"] == ["under-replicated"] for p in partitions())
         eventually(dev, lambda: brokers() == {"0": "running", "1": "running", "2": "running"})
-        # One that is held up is found out by its Lease. Only it was in sync, together with broker 2.
+        # A broker that hangs is detected when its Lease expires. Only brokers 1 and 2 are in sync.
         pid = dev.pid(1)
         assert pid is not None
-        os.kill(pid, signal.SIGSTOP)
+        os.kill(pid, signal.SIGUSR1)
         eventually(dev, lambda: leaders() == {2})
-        os.kill(pid, signal.SIGCONT)
+        assert dev.pid(1) == pid
         # kill -9 of all at once: whoever was in sync last leads again, in a new epoch.
         before = {p["partition"]: p["leaderEpoch"] for p in partitions()}
         for broker_id in range(3):
