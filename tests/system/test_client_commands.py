@@ -27,6 +27,7 @@ from strandline_operator.cli.client import UnknownTopicError
 
 DEADLINE_S = 60
 PASSWORD = "geheim =\u00e4"
+KEEP_OLD_RECORDS = ("--config", "retention.ms=-1")
 
 
 class Shell:
@@ -74,6 +75,7 @@ def test_json_keeps_every_byte_of_a_record(shell: Shell) -> None:
             "timestamp": 1700000000000,
         }
     )
+    shell.out("topics", "create", "bytes", "bytes-2", *KEEP_OLD_RECORDS)
     shell.out("produce", "bytes", "--json", text=line.encode())
     first = shell.out("consume", "bytes", "--json")
     shell.out("produce", "bytes-2", "--json", text=first.encode())
@@ -114,6 +116,7 @@ def test_control_characters_of_records_do_not_reach_a_terminal(shell: Shell) -> 
 
 def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
     lines = (json.dumps({"value": str(ms), "timestamp": 1_700_000_000_000 + ms}) for ms in (93, 94, 95))
+    shell.out("topics", "create", "timed", *KEEP_OLD_RECORDS)
     shell.out("produce", "timed", "--json", text="\n".join(lines).encode())
     shown = shell.out("consume", "timed", "--from", "1", "-n", "1", "--show", "value,time")
     assert shown == "2023-11-14T22:13:20.094Z\t94\n"
@@ -170,6 +173,11 @@ def completed(shell: Shell, line: str) -> list[str]:
     return done.stdout.split()
 
 
+def names_offered(shell: Shell, line: str) -> list[str]:
+    """Return the first completion that is not empty. A cluster that takes more than a second yields no names."""
+    return wait_for(lambda: completed(shell, line), lambda: line)
+
+
 def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
     shell.out("produce", "tab", text=b"1\n")
     shell.out("consume", "tab", "--group", "pressed")
@@ -179,8 +187,8 @@ def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
         "strandline describe topic",
         "strandline produce --data-dir .strandline",
     ):
-        assert "tab" in completed(shell, line), line
-    assert "pressed" in completed(shell, "strandline groups reset")
+        assert "tab" in names_offered(shell, line), line
+    assert "pressed" in names_offered(shell, "strandline groups reset")
     assert completed(shell, "strandline drain --data-dir .strandline") == ["0"]
     assert completed(shell, "strandline consume --data-dir nowhere") == []
     with socket.socket() as silent:  # takes connections, and says nothing
@@ -215,7 +223,10 @@ def test_lists_and_descriptions_take_the_formats_of_kubectl(shell: Shell) -> Non
     assert shell.out("delete", "topic/formats") == "topic/formats deleted\n"
 
 
-def test_a_list_of_topics_counts_records_without_transaction_markers(shell: Shell) -> None:
+def test_a_list_of_topics_counts_records_without_transaction_markers(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline_operator.cli.topics._COUNT_TIMEOUT_S", DEADLINE_S)
     shell.out("create", "topic", "counted", "--partitions", "2")
     producer = Producer({"bootstrap.servers": shell.server, "transactional.id": "counted"})
     producer.init_transactions(DEADLINE_S)
@@ -339,7 +350,8 @@ def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> No
         assert ["queue", "stable", "1", "1", "share"] in rows("describe", "jobs")
         assert "has 1 member (worker)" in shell.error("groups", "reset", "queue", "--to", "beginning")
     assert "because it is a share group" in shell.error("consume", "jobs", "--group", "queue")
-    assert "queue" in completed(shell, "strandline groups describe")
+    # Completion omits share groups if their separate request takes more than a second.
+    wait_for(lambda: "queue" in completed(shell, "strandline groups describe"))
     assert ["jobs", "0", "1", "0"] in rows("groups", "reset", "queue", "--to", "beginning")
     assert json.loads(shell.out("groups", "list", "queue", "-o", "json"))["lag"] == 4
     shell.out("groups", "delete", "queue", "--topic", "jobs")
