@@ -37,7 +37,7 @@ SETTINGS = {
 @pytest.fixture(autouse=True)
 def _no_periodic_reload(monkeypatch: pytest.MonkeyPatch) -> None:
     """A change must reach every broker by notification, not by the periodic reload of the credentials."""
-    monkeypatch.setattr("strandline_broker.authentication.sasl.USERS_CHECK_INTERVAL_S", 3600.0)
+    monkeypatch.setattr("strandline_broker.authentication.sasl.RELOAD_INTERVAL_S", 3600.0)
 
 
 @contextlib.asynccontextmanager
