@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 import struct
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -154,7 +155,7 @@ def test_the_inter_broker_listener_is_not_advertised_to_clients(tmp_path: Path) 
             ):
                 answer = await client.ask(key, version, body)
                 assert [row.port for row in answer.brokers] == [public]
-                assert str(internal) not in repr(answer)
+                assert not re.search(rf"\b{internal}\b", repr(answer))
             await client.close()
 
     run_on_real_time(test())
