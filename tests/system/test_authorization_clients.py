@@ -124,6 +124,7 @@ def test_a_user_has_exactly_the_granted_permissions(tmp_path: Path) -> None:
         "sasl_users_file": str(users),
         "authorizer_class_name": STANDARD_AUTHORIZER,
         "super_users": "User:ANONYMOUS",
+        "group_initial_rebalance_delay_ms": "0",
     }
 
     async def scenario() -> None:

@@ -24,6 +24,8 @@ def server(tmp_path_factory):
         try:
             cluster.signal_broker(signal.SIGKILL, 0)
             yield address
+            # A graceful shutdown would wait 20 s to hand over leaderships to the dead broker.
+            cluster.signal_broker(signal.SIGKILL, 1)
         finally:
             os.kill(cluster.supervisor_pid, signal.SIGCONT)
 
