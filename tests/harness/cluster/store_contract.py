@@ -227,15 +227,17 @@ class StoreContract:
         for name, labels in (
             ("a", {"retention.ms": "1"}),
             ("b", {"retention.ms": "12"}),
-            ("c", {"other": "1"}),
             ("d", {"retention.ms": "1"}),
+            ("c", {"other": "1"}),
         ):
             obj = topic_object(name, config={"retention.ms": "1"})
             obj["metadata"]["labels"] = labels
             await store.create(TOPIC, obj)
         objects, version = await store.list(TOPIC, ("retention.ms", "1"))
         assert [obj["metadata"]["name"] for obj in objects] == ["a", "d"]
-        assert version == (await store.list(TOPIC))[1]
+        # The version also covers the objects that the label left out.
+        await store.create(TOPIC, topic_object("e"))
+        assert names(await collect(store.watch(TOPIC, version), 1)) == [("ADDED", "e")]
 
     @with_store
     async def test_results_are_the_callers_own(self, store: ClusterStore) -> None:
