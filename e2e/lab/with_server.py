@@ -120,10 +120,12 @@ users: [{{name: test, user: {{token: "{token}"}}}}]
     )
 
     def is_ready() -> bool:
-        if not certificate.exists():
+        try:
+            tls = ssl.create_default_context(cafile=certificate)
+        except OSError:  # the server has not finished writing its certificate
             return False
         request = urllib.request.Request(f"{address}/readyz", headers={"Authorization": f"Bearer {token}"})
-        return _answers(request, ssl.create_default_context(cafile=certificate))
+        return _answers(request, tls)
 
     with _process(
         folder, program, f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", f"--secure-port={port}",
@@ -160,7 +162,8 @@ def s3() -> Iterator[dict[str, str]]:
     with tempfile.TemporaryDirectory(prefix="strandline-s3-") as folder, _process(
         Path(folder), minio, "server", "--quiet", "--address", address.removeprefix("http://"), "data",
         variables={"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": secret, "MINIO_BROWSER": "off"},
-        is_ready=lambda: _answers(urllib.request.Request(f"{address}/minio/health/ready")),
+        # `health/ready` already succeeds while MinIO still rejects requests as not initialized.
+        is_ready=lambda: _answers(urllib.request.Request(f"{address}/minio/health/cluster")),
     ):  # fmt: skip
         yield {
             **bucket,

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import orjson
 import yaml
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_broker.cluster.kubernetes_access import from_kubeconfig
-from strandline_broker.cluster.kubernetes_api import ApiRejection, KubernetesApi
+from strandline_broker.cluster.kubernetes_api import ApiLimits, ApiRejection, KubernetesApi
 from strandline_broker.cluster.store import Unavailable
 
 CRDS = Path(__file__).resolve().parents[2] / "crds"
@@ -19,10 +22,17 @@ DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 MERGE_PATCH = "application/merge-patch+json"
 # Marks what tests made, so that what an interrupted run left behind can be found: kubectl get ns -l ...
 LABEL = {"strandline.io/test": "true"}
+# Brokers and the operator retry after a timeout. A test does not, so its timeouts only detect a hang.
+LIMITS = ApiLimits(
+    queue_s=HANG_TIMEOUT_S,
+    connect_s=HANG_TIMEOUT_S,
+    request_s=HANG_TIMEOUT_S,
+    lease_idle_timeout_s=HANG_TIMEOUT_S,
+)
 
 
 def open_api(kubeconfig: str) -> KubernetesApi:
-    return KubernetesApi(from_kubeconfig(Path(kubeconfig)))
+    return KubernetesApi(from_kubeconfig(Path(kubeconfig)), LIMITS)
 
 
 async def post(api: KubernetesApi, path: str, body: dict[str, Any]) -> Any:
@@ -41,25 +51,27 @@ async def install_definitions(api: KubernetesApi) -> None:
                 raise
             body = orjson.dumps({key: wanted[key] for key in ("apiVersion", "kind", "metadata", "spec")})
             await api.request("PATCH", f"{DEFINITIONS}/{name}", body=body, content_type=MERGE_PATCH)
-        await until_served(api, collection)
+        await when_served(partial(api.request, "GET", collection))
 
 
 def served_at(definition: dict[str, Any]) -> str:
     spec = definition["spec"]
     version = spec["versions"][0]["name"]
-    return f"/apis/{spec['group']}/{version}/namespaces/default/{spec['names']['plural']}?limit=1"
+    return f"/apis/{spec['group']}/{version}/namespaces/default/{spec['names']['plural']}"
 
 
-async def until_served(api: KubernetesApi, collection: str) -> None:
-    path, _, _ = collection.partition("?")
-    async with asyncio.timeout(30):
+async def when_served(request: Callable[[], Awaitable[Any]]) -> Any:
+    """Return the response to a request for a kind whose CRD was just created or changed.
+
+    The API server loads a CRD asynchronously. It responds with 404 before it has loaded a new CRD, with 503 while it
+    switches to a changed one, and with 429 while it fills its cache.
+    """
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         while True:
             try:
-                await api.request("GET", path, query={"limit": "1"})
-            except Unavailable:  # 404 at first, then 429 while its storage begins
+                return await request()
+            except Unavailable:
                 await asyncio.sleep(0.1)
-            else:
-                return
 
 
 async def create_namespace(api: KubernetesApi) -> str:
@@ -71,7 +83,7 @@ async def create_namespace(api: KubernetesApi) -> str:
 async def delete_namespace(api: KubernetesApi, name: str) -> None:
     """Ask for the deletion; what is in it goes in the background, once no finalizer of a test keeps it."""
     topics = f"/apis/strandline.io/v1alpha1/namespaces/{name}/topics"
-    for topic in (await api.request("GET", topics))["items"]:
+    for topic in (await when_served(partial(api.request, "GET", topics)))["items"]:
         if topic["metadata"].get("finalizers"):
             await api.request(
                 "PATCH",

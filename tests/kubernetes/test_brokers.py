@@ -6,6 +6,7 @@ import asyncio
 import signal
 import threading
 import time
+from collections.abc import Set
 from pathlib import Path
 
 import pytest
@@ -50,7 +51,7 @@ class Load(threading.Thread):
             self._producer.produce("a", str(number).encode(), on_delivery=self._delivered)
             number += 1
             self._producer.poll(0.002)
-        assert self._producer.flush(60) == 0
+        assert self._producer.flush(READY_S) == 0
 
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
         value = message.value()
@@ -62,7 +63,11 @@ class Load(threading.Thread):
         self.join()
 
 
-def read_all(servers: str) -> list[int]:
+def read_all(servers: str, expected: Set[int]) -> list[int]:
+    """Read to the end of every partition, and on until the expected records have arrived.
+
+    The high watermark of a new leader can be below acknowledged records until its followers have fetched.
+    """
     consumer = Consumer(
         {
             "bootstrap.servers": servers, "group.id": "g", "auto.offset.reset": "earliest",
@@ -72,9 +77,9 @@ def read_all(servers: str) -> list[int]:
     consumer.subscribe(["a"])
     found: list[int] = []
     ended: set[int | None] = set()
-    while len(ended) < PARTITIONS:
-        message = consumer.poll(30)
-        assert message is not None, "nothing to read"
+    while len(ended) < PARTITIONS or not expected <= set(found):
+        message = consumer.poll(READY_S)
+        assert message is not None, f"acknowledged records are missing: {sorted(expected - set(found))}"
         error, value = message.error(), message.value()
         if error is None:
             assert value is not None
@@ -119,9 +124,8 @@ def test_a_cluster_of_processes_survives_the_end_of_a_leader(
                     assert await processes.stop(1, signal.SIGTERM) == 0
                 finally:
                     await asyncio.to_thread(load.finish)
-                found = await asyncio.to_thread(read_all, bootstrap(view))
+                found = await asyncio.to_thread(read_all, bootstrap(view), load.acknowledged.keys())
                 assert len(found) == len(set(found)), "idempotent producers repeat nothing"
-                assert load.acknowledged.keys() <= set(found)
         finally:
             await processes.stop_all()
             await store.close()

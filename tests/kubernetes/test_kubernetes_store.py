@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from tests.harness.cluster.store_contract import StoreContract, collect, names, put
@@ -15,8 +16,6 @@ from tests.kubernetes import api as cluster
 
 from strandline_broker.api.changes import create_rules, delete_rules, write_quotas
 from strandline_broker.api.client_quotas import quotas_in
-from strandline_broker.cluster.kubernetes_access import from_kubeconfig
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, micro_time
 from strandline_broker.cluster.model import (
@@ -47,7 +46,7 @@ class TestKubernetesStore(StoreContract):
         self.kubeconfig, self.namespace = kubeconfig, namespace
 
     async def open_store(self, place: Path, *, small_history: bool = False) -> ClusterStore:
-        return KubernetesStore(KubernetesApi(from_kubeconfig(Path(self.kubeconfig))), self.namespace)
+        return KubernetesStore(cluster.open_api(self.kubeconfig), self.namespace)
 
 
 def test_a_broker_takes_renews_and_releases_its_lease(kubeconfig: str, namespace: str) -> None:
@@ -132,35 +131,22 @@ def test_a_namespace_or_kind_that_is_not_there_is_no_absent_object(kubeconfig: s
     run(body())
 
 
-def test_a_watch_sees_a_write_soon_after_its_response(kubeconfig: str, namespace: str) -> None:
-    """Not a benchmark: a watch that polls, or that buffers, would take far longer than this."""
+def test_a_watch_neither_buffers_nor_polls(kubeconfig: str, namespace: str) -> None:
+    async def body() -> None:
+        writer = KubernetesStore(cluster.open_api(kubeconfig), namespace)
+        obj = await writer.create(TOPIC, topic_object("a"))
+        _, version = await writer.list(TOPIC)
+        api = cluster.open_api(kubeconfig)
+        with patch.object(api, "_send", wraps=api._send) as send:
+            async with aclosing(KubernetesStore(api, namespace).watch(TOPIC, version)) as events:
+                for count in range(2, 22):  # each write waits for the event of the previous one
+                    await put(writer, obj, replace("/spec/partitions", count))
+                    assert (await anext(events)).object["spec"]["partitions"] == count
+        assert send.call_count == 1
+        await api.close()
+        await writer.close()
 
-    async def body() -> list[float]:
-        store = KubernetesStore(cluster.open_api(kubeconfig), namespace)
-        loop = asyncio.get_running_loop()
-        obj = await store.create(TOPIC, topic_object("a"))
-        _, version = await store.list(TOPIC)
-        seen: dict[int, float] = {}
-        watch = store.watch(TOPIC, version)
-
-        async def follow(events: AsyncGenerator[Any, None]) -> None:
-            async for event in events:
-                seen[event.object["spec"]["partitions"]] = loop.time()
-                if len(seen) == 20:
-                    return
-
-        following = asyncio.create_task(follow(watch))
-        answered: dict[int, float] = {}
-        for count in range(2, 22):
-            await put(store, obj, replace("/spec/partitions", count))
-            answered[count] = loop.time()
-        await following
-        await watch.aclose()
-        await store.close()
-        return sorted(seen[count] - answered[count] for count in answered)
-
-    delays = run(body())
-    assert delays[10] < 0.2, f"median {1000 * delays[10]:.1f} ms, worst {1000 * delays[-1]:.1f} ms"
+    run(body())
 
 
 def test_an_api_server_takes_access_rules_and_their_changes(kubeconfig: str, namespace: str) -> None:

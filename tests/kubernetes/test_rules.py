@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from functools import partial
 from typing import Any
 
 import orjson
 import pytest
 import yaml
 from tests.harness.operator.rule_cases import CASES, TOPIC, Case
+from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes.api import (
     CRDS,
     DEFINITIONS,
@@ -19,6 +21,7 @@ from tests.kubernetes.api import (
     install_definitions,
     open_api,
     post,
+    when_served,
 )
 
 from strandline_broker.cluster.kubernetes_api import ApiRejection, KubernetesApi
@@ -84,10 +87,10 @@ def test_the_definitions_are_structural_and_complete(kubeconfig: str) -> None:
             await api.close()
 
     async def check(api: KubernetesApi, name: str) -> None:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while True:
                 found: dict[str, Any] = await api.request("GET", f"{DEFINITIONS}/{name}")
-                conditions = {c["type"]: c["status"] for c in found["status"].get("conditions", ())}
+                conditions = {c["type"]: c["status"] for c in found["status"].get("conditions") or ()}
                 if conditions.get("Established") == "True":
                     break
                 await asyncio.sleep(0.1)
@@ -111,22 +114,24 @@ def test_objects_from_before_the_rules_for_settings_stay_updatable(kubeconfig: s
 
             async def patch(body: dict[str, Any], subresource: str = "") -> Any:
                 where = f"{path}/{topic['metadata']['name']}{subresource}"
-                return await api.request("PATCH", where, body=orjson.dumps(body), content_type=MERGE_PATCH)
+                return await when_served(
+                    partial(api.request, "PATCH", where, body=orjson.dumps(body), content_type=MERGE_PATCH)
+                )
 
             try:
                 body = orjson.dumps({"spec": old["spec"]})
                 await api.request(
                     "PATCH", f"{DEFINITIONS}/{old['metadata']['name']}", body=body, content_type=MERGE_PATCH
                 )
-                async with asyncio.timeout(30):
+                async with asyncio.timeout(HANG_TIMEOUT_S):
                     while True:  # until the server has taken over the definition
                         try:
-                            await post(api, path, topic)
+                            await when_served(partial(post, api, path, topic))
                             break
                         except ApiRejection:
                             await asyncio.sleep(0.2)
                 await install_definitions(api)
-                async with asyncio.timeout(30):
+                async with asyncio.timeout(HANG_TIMEOUT_S):
                     for attempt in itertools.count():  # another value each time: what stays is not judged
                         try:
                             await patch({"spec": {"config": {"retention.sm": f"later {attempt}"}}})

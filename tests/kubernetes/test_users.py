@@ -51,6 +51,7 @@ pytestmark = pytest.mark.kubernetes
 
 INSTALL = Path(__file__).resolve().parents[2] / "manifests" / "install.yaml"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
+REVIEWS = "/apis/authorization.k8s.io/v1/subjectaccessreviews"
 LISTENER = {"name": "USERS", "port": 9093, "authentication": {"type": "scram-sha-512"}}
 
 
@@ -78,7 +79,17 @@ async def install_operator(admin: KubernetesApi, namespace: str, *, users_of: st
                 "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
             }
             await post(admin, f"{RBAC}/namespaces/{place}/rolebindings", binding)
+            await wait_for_binding(admin, f"system:serviceaccount:{namespace}:{name}", place)
     return name
+
+
+async def wait_for_binding(admin: KubernetesApi, user: str, namespace: str) -> None:
+    """Wait until the API server's authorizer, which reads from a cache, lets `user` list the Users of a namespace."""
+    attributes = {"namespace": namespace, "group": "strandline.io", "resource": "users", "verb": "list"}
+    review = {"spec": {"user": user, "resourceAttributes": attributes}}
+    async with asyncio.timeout(60):
+        while not (await post(admin, REVIEWS, review))["status"]["allowed"]:
+            await asyncio.sleep(0.05)
 
 
 def test_brokers_change_the_credentials_of_their_own_cluster_and_see_no_other_secret(

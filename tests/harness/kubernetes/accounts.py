@@ -18,7 +18,7 @@ async def as_account(admin: KubernetesApi, namespace: str, name: str) -> AsyncIt
     path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"
     answer = await post(admin, path, {"spec": {"expirationSeconds": 600}})
     token = BearerToken(text=answer["status"]["token"])
-    api = KubernetesApi(dataclasses.replace(admin.access, token=token))
+    api = KubernetesApi(dataclasses.replace(admin.access, token=token), admin.limits)
     try:
         yield api
     finally:
