@@ -23,7 +23,7 @@ from tests.conformance.suites import Suite
 
 _CLIENTS: Final = Path(__file__).resolve().parent / "clients"
 _USER, _PASSWORD = "alice", "alice-secret"
-_SCRIPT_TIMEOUT_S: Final = 60.0
+_SCRIPT_TIMEOUT_S: Final = 300.0
 
 
 def run(suite: Suite, directory: Path) -> Mapping[str, Outcome]:

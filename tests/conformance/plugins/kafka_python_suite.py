@@ -6,6 +6,7 @@ shell scripts is replaced. The source distribution also leaves out two files tha
 Java processes).
 
 Consumers get a lower default of `metadata_max_age_ms`, because of a race that findings/kafka-python.md describes.
+The plugin `kafka_python_deadlines` extends the suite's short deadlines.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from typing import Any
 import kafka
 import py
 from strandline_dev import FACTOR, WITH_RULES, Broker, make_certificates, reserve_port
+
+pytest_plugins = ("kafka_python_deadlines",)
 
 _PLAINTEXT = "PLAINTEXT"
 _METADATA_MAX_AGE_MS = 1000

@@ -1,20 +1,20 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { ConfigResourceTypes, client, consume, produce, texts, unique, until, using, values, withTopic } from './support.mjs'
+import { ConfigResourceTypes, client, consume, produce, texts, timeout, unique, until, using, values, withTopic } from './support.mjs'
 
 const administer = use => using(client().admin(), use)
 
 test('topics are made, listed, described and deleted', () =>
   administer(async admin => {
     const topic = unique('kafkajs')
-    const made = { topics: [{ topic, numPartitions: 3, replicationFactor: 1 }], waitForLeaders: true }
+    const made = { topics: [{ topic, numPartitions: 3, replicationFactor: 1 }], waitForLeaders: true, timeout }
     assert.equal(await admin.createTopics(made), true)
     assert.equal(await admin.createTopics(made), false)
     assert.ok((await admin.listTopics()).includes(topic))
     const { topics } = await admin.fetchTopicMetadata({ topics: [topic] })
     assert.deepEqual(topics[0].partitions.map(p => p.partitionId).sort(), [0, 1, 2])
     for (const partition of topics[0].partitions) assert.equal(partition.leader, 0)
-    await admin.deleteTopics({ topics: [topic] })
+    await admin.deleteTopics({ topics: [topic], timeout })
     await until(async () => !(await admin.listTopics()).includes(topic))
   }))
 
@@ -36,7 +36,7 @@ test('wrong topics are refused', () =>
 test('a topic gets more partitions', () =>
   withTopic({}, (_, topic) =>
     administer(async admin => {
-      await admin.createPartitions({ topicPartitions: [{ topic, count: 4 }] })
+      await admin.createPartitions({ topicPartitions: [{ topic, count: 4 }], timeout })
       await until(async () => {
         const { topics } = await admin.fetchTopicMetadata({ topics: [topic] })
         return topics[0].partitions.length === 4

@@ -1,9 +1,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { consume, produce, texts, unique, until, using, values, withTopic } from './support.mjs'
+import { client, consume, produce, texts, timeout, unique, until, using, values, withTopic } from './support.mjs'
 
 const asMember = (kafka, groupId, topic, run) => {
-  const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 100, sessionTimeout: 6000, heartbeatInterval: 300 })
+  const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 100, heartbeatInterval: 300 })
   return { consumer, start: async () => {
     await consumer.connect()
     await consumer.subscribe({ topic, fromBeginning: true })
@@ -136,7 +136,7 @@ test('topics that match a pattern', () =>
     assert.deepEqual(found, [topic])
   }))
 
-test('aborted batches are hidden, or shown to who reads uncommitted', () =>
+test('both isolation levels read records outside transactions', () =>
   withTopic({}, async (kafka, topic) => {
     await produce(kafka, topic, texts(1, 3))
     for (const readUncommitted of [true, false])
@@ -145,16 +145,18 @@ test('aborted batches are hidden, or shown to who reads uncommitted', () =>
 
 test('a wait for more bytes ends when they arrive', () =>
   withTopic({}, async (kafka, topic) => {
-    const groupId = unique('group')
-    let started = 0
-    const { consumer, start } = asMember(kafka, groupId, topic, {
-      eachMessage: async () => void (started = Date.now() - started),
+    // The fetch may wait for longer than `until` does, so only the arrival of the record can end it in time.
+    const settings = { groupId: unique('group'), maxWaitTimeInMs: 2 * timeout, sessionTimeout: 3 * timeout }
+    const consumer = client({ requestTimeout: 3 * timeout }).consumer(settings)
+    let fetching, stopped
+    consumer.on(consumer.events.FETCH_START, () => (fetching = true))
+    await using(consumer, async () => {
+      await consumer.subscribe({ topic, fromBeginning: true })
+      // The consumer stops before its next fetch, because disconnecting would wait for that fetch.
+      await consumer.run({ eachMessage: async () => void (stopped = consumer.stop()) })
+      await until(() => fetching)
+      await new Promise(resolve => setTimeout(resolve, 300))
+      await produce(kafka, topic, ['one'])
+      await until(() => stopped !== undefined)
     })
-    await start()
-    await new Promise(resolve => setTimeout(resolve, 300))
-    started = Date.now()
-    await produce(kafka, topic, ['one'])
-    await until(() => started < 1_000_000)
-    await consumer.disconnect()
-    assert.ok(started < 2000, `${started} ms`)
   }))

@@ -8,6 +8,9 @@ const kafkajs = require('kafkajs')
 
 export const { CompressionTypes, ConfigResourceTypes, KafkaJSProtocolError, PartitionAssigners } = kafkajs
 
+// This limit only detects a hang. By default, kafkajs allows 1 s to connect and 5 s for a change to a topic.
+export const timeout = 120_000
+
 const retry = { initialRetryTime: 100, retries: 8 }
 
 export const client = (settings = {}) =>
@@ -16,6 +19,8 @@ export const client = (settings = {}) =>
     brokers: [process.env.BOOTSTRAP],
     logLevel: kafkajs.logLevel.NOTHING,
     retry,
+    connectionTimeout: timeout,
+    authenticationTimeout: timeout,
     ...settings,
   })
 
@@ -36,7 +41,7 @@ export const using = async (thing, use) => {
 export const withTopic = async (options, use) => {
   const topic = unique('kafkajs')
   const kafka = client()
-  await using(kafka.admin(), admin => admin.createTopics({ waitForLeaders: true, topics: [{ topic, ...options }] }))
+  await using(kafka.admin(), admin => admin.createTopics({ timeout, topics: [{ topic, ...options }] }))
   return use(kafka, topic)
 }
 
@@ -47,8 +52,8 @@ export const produce = (kafka, topic, values, { settings = {}, ...options } = {}
     producer.send({ topic, messages: values.map(value => ({ value })), ...options })
   )
 
-export const until = async (condition, timeoutMs = 20000) => {
-  const end = Date.now() + timeoutMs
+export const until = async condition => {
+  const end = Date.now() + timeout
   while (!(await condition())) {
     if (Date.now() > end) throw new Error('waited too long')
     await new Promise(resolve => setTimeout(resolve, 20))

@@ -1,3 +1,2 @@
 . "$(dirname "$0")/lib.sh"
-! sasl SCRAM-SHA-256 wrong -L -m 3 2> refusal.$$
-grep -qi "authentication fail" refusal.$$
+wrong_password SCRAM-SHA-256
