@@ -12,9 +12,10 @@ from pathlib import Path
 
 import confluent_kafka
 import pytest
-from benchmarks.systems import Broker
+from benchmarks.systems import Broker, Strandline
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 from examples.real_data import Confluent, Record, find_source, record_of
+from tests.foreign.tool_runner import NEED_OWN_JVM, run_in_shared_jvm
 from tests.harness.kafka_tools import tool_command
 
 RECORDS = 500
@@ -84,26 +85,41 @@ class Cluster:
 
     def java_alone(self, main_class: str, *arguments: str, stdin: bytes = b"", ok: bool = True) -> bytes:
         """Run a class of Apache Kafka's tools; return its standard output."""
-        return run_tool(main_class, arguments, stdin=stdin, ok=ok)
+        # One Strandline broker responds to a change after applying it. In other clusters, the next tool may reach a broker
+        # that lags, and the start of a new JVM gives that broker time.
+        own_jvm = self.factor > 1 or not isinstance(self.broker, Strandline)
+        return run_tool(main_class, arguments, stdin=stdin, ok=ok, own_jvm=own_jvm).stdout
 
 
-def run_tool(main_class: str, arguments: Sequence[str], *, stdin: bytes = b"", ok: bool = True) -> bytes:
-    """Run one of Apache Kafka's tools and return its standard output."""
-    with tool_command(main_class, arguments) as command:
-        return run(command, stdin=stdin, shown_from=command.index(main_class), ok=ok)
+def run_tool(
+    main_class: str, arguments: Sequence[str], *, stdin: bytes = b"", ok: bool = True, own_jvm: bool = False
+) -> subprocess.CompletedProcess[bytes]:
+    """Run one of Apache Kafka's tools, print its output, and check that it succeeded or, without `ok`, failed."""
+    show(" ".join(["$", main_class, *arguments]))
+    if own_jvm or main_class in NEED_OWN_JVM:
+        with tool_command(main_class, arguments) as command:
+            done = subprocess.run(command, input=stdin, capture_output=True, timeout=_TIMEOUT_S, check=False)
+    else:
+        done = run_in_shared_jvm(main_class, arguments)
+    _check_result(done, ok=ok)
+    return done
 
 
 def run(
     command: Sequence[str],
     *,
     stdin: bytes = b"",
-    shown_from: int = 0,
     ok: bool = True,
     timeout_s: float = _TIMEOUT_S,
 ) -> bytes:
     """Run a program, print it and what it said (`pytest -rP` shows that), and return its standard output."""
-    show("$ " + " ".join(command[shown_from:]))
+    show("$ " + " ".join(command))
     done = subprocess.run(command, input=stdin, capture_output=True, timeout=timeout_s, check=False)
+    _check_result(done, ok=ok)
+    return done.stdout
+
+
+def _check_result(done: subprocess.CompletedProcess[bytes], *, ok: bool) -> None:
     said = done.stdout.decode(errors="replace")
     show(said[:_SHOWN_BYTES] + (f"... ({len(said)} characters)" if len(said) > _SHOWN_BYTES else ""))
     complaint = done.stderr.decode(errors="replace")
@@ -111,8 +127,7 @@ def run(
     if ok:
         assert done.returncode == 0, f"exit status {done.returncode}: {complaint[-2000:]} {said[-2000:]}"
     else:
-        assert done.returncode != 0 or b"rror" in done.stdout + done.stderr, "expected a refusal"
-    return done.stdout
+        assert done.returncode != 0 or b"rror" in done.stdout + done.stderr, "expected a rejection"
 
 
 def show(text: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import shutil
 import subprocess
 import time
@@ -11,11 +12,11 @@ from pathlib import Path
 
 import pytest
 from benchmarks.kafka_jars import TOOLS, KafkaUnavailableError, ensure_jars, java_command
-from tests.foreign.cluster import run
+from tests.harness.kafka_tools import JVM_OPTIONS
 
 LIBRARIES = Path(__file__).parent / "programs" / "pom.xml"
 """Kafka Streams and Kafka Connect: 110 MB. Clients need less: `benchmarks.kafka_jars.TOOLS`."""
-_STOP_TIMEOUT_S = 30.0
+_JAVAC_OPTIONS = ("-proc:none", "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC")
 
 
 @cache
@@ -25,16 +26,21 @@ def _compile(source: Path, pom: Path) -> None:
     if javac is None:
         pytest.skip("there is no javac on the PATH")
     jars = ensure_jars(pom)
-    run([javac, "-d", str(jars), "-cp", f"{jars}/*", str(source)])
+    # Another test process may be running the program, so its classes are rewritten only if the source has changed.
+    with (jars / f"{source.stem}.compiled").open("a+") as compiled:
+        fcntl.flock(compiled, fcntl.LOCK_EX)
+        compiled.seek(0)
+        if compiled.read() != source.read_text():
+            compiled.truncate(0)
+            subprocess.run([javac, *_JAVAC_OPTIONS, "-d", jars, "-cp", f"{jars}/*", source], check=True)
+            compiled.write(source.read_text())
 
 
 def program_command(main_class: str, *arguments: str) -> list[str]:
     """Return the command line of a program in `programs/` that needs only Kafka's broker and tool jars."""
     try:
         _compile(LIBRARIES.with_name(f"{main_class}.java"), TOOLS)
-        return java_command(
-            main_class, arguments, jvm=("-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-        )
+        return java_command(main_class, arguments, jvm=JVM_OPTIONS)
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Any
 
 from tests.foreign.cluster import run_tool
 from tests.harness.commands import strandline
@@ -62,9 +63,7 @@ class SaslCluster(DevCluster):
         )
         return str(path)
 
-    def java(
-        self, protocol: str, main_class: str, *arguments: str, ok: bool = True, stdin: bytes = b""
-    ) -> str:
-        """Run a tool against the listener of a protocol and return its standard output."""
+    def java(self, protocol: str, main_class: str, *arguments: str, **options: Any) -> str:
+        """Run a tool with `run_tool` against the listener of a protocol, and return its standard output."""
         server = ("--bootstrap-server", f"localhost:{self.ports[protocol]}")
-        return run_tool(main_class, [*server, *arguments], ok=ok, stdin=stdin).decode()
+        return run_tool(main_class, [*server, *arguments], **options).stdout.decode()

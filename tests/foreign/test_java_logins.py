@@ -72,10 +72,10 @@ def test_a_service_account_logs_in_with_the_file_that_its_pod_has(
     times = {"exp": now + 600, "nbf": now - 5, "iat": now - 5}
     file.write_text(token(**times))
     command = (TOPICS, "--command-config", str(path), "--list")
-    guarded.java("SASL_SSL", *command)
-    assert f"is User:{NAME} by OAUTHBEARER" in guarded.log()
+    guarded.java("SASL_SSL", *command, own_jvm=True)  # a JVM reads JAVA_TOOL_OPTIONS when it starts
+    wait_for(lambda: f"is User:{NAME} by OAUTHBEARER" in guarded.log(), guarded.tail)
     file.write_text(token(**times, aud="https://kubernetes.default.svc"))
-    assert f"whose audience is '{AUDIENCE}'" in guarded.java("SASL_SSL", *command, ok=False)
+    assert f"whose audience is '{AUDIENCE}'" in guarded.java("SASL_SSL", *command, ok=False, own_jvm=True)
 
 
 def test_clients_authenticate_again_on_the_same_connection(short_sessions: SaslCluster) -> None:

@@ -6,12 +6,14 @@ from collections.abc import Iterator
 
 import pytest
 from tests.foreign.sasl_cluster import PASSWORD, SaslCluster
+from tests.foreign.tool_runner import run_in_shared_jvm
 from tests.harness.kafka_tools import (
     ACLS,
     CONFIGS,
     TOOLS,
     TOPICS,
 )
+from tests.harness.waiting import wait_for
 
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 
@@ -76,11 +78,17 @@ def test_users_and_quotas_are_made_described_and_removed(closed: SaslCluster) ->
         entity = ("--entity-type", "users", "--entity-name", "carol")
         return closed.java(PROTOCOL, CONFIGS, "--command-config", alice, *entity, *arguments)
 
+    def list_as_carol() -> bytes:
+        server = ("--bootstrap-server", f"localhost:{closed.ports[PROTOCOL]}")
+        done = run_in_shared_jvm(TOPICS, [*server, "--command-config", carol, "--list"])
+        return done.stdout if done.returncode else b"listed"
+
+    # The broker reloads the credentials after it has responded to a change, as Kafka does.
     configs("--alter", "--add-config", "SCRAM-SHA-512=[password=secret]")
+    wait_for(lambda: list_as_carol() == b"listed", closed.tail)
     configs("--alter", "--add-config", "producer_byte_rate=1048576")
     described = configs("--describe")
     assert "producer_byte_rate=1048576" in described
     assert "SCRAM-SHA-512=iterations=4096" in described
-    closed.java(PROTOCOL, TOPICS, "--command-config", carol, "--list")
     configs("--alter", "--delete-config", "SCRAM-SHA-512")
-    closed.java(PROTOCOL, TOPICS, "--command-config", carol, "--list", ok=False)
+    wait_for(lambda: b"invalid credentials" in list_as_carol(), closed.tail)

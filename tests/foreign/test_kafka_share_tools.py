@@ -41,7 +41,9 @@ def test_the_life_of_a_share_group(cluster):
     for value in ("one", "two", "three"):
         producer.produce(topic, value)
     assert producer.flush(60) == 0
-    configure_group(cluster.bootstrap, group, {"share.auto.offset.reset": "earliest"})
+    # The cluster's short lock duration and session timeout would expire while a busy machine runs the tools.
+    timeouts = {"share.record.lock.duration.ms": "60000", "share.session.timeout.ms": "60000"}
+    configure_group(cluster.bootstrap, group, {"share.auto.offset.reset": "earliest", **timeouts})
 
     assert consume(3, "--release") == ["one", "two", "three"]
     shown = consume(3, "--formatter-property", "print.delivery=true")

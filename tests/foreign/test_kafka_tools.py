@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from examples.real_data import Record
-from tests.foreign.cluster import Cluster, folder, one_line, real_records
+from tests.foreign.cluster import Cluster, folder, one_line, real_records, run_tool
 from tests.harness.kafka_tools import (
     CONFIGS,
     CONSUMER,
@@ -208,18 +208,21 @@ def test_dump_log_reads_our_segments(cluster: Cluster) -> None:
     # The indexes of the last segment are preallocated, which the tool does not expect.
     for log in logs[:-1]:
         for suffix in (".index", ".timeindex"):
-            _check_index(cluster, log.with_suffix(suffix))
+            _check_index(log.with_suffix(suffix))
 
 
-def _check_index(cluster: Cluster, index: Path) -> None:
-    checked = cluster.java_alone(DUMP_LOG, "--files", str(index), "--index-sanity-check").decode()
-    assert "passed sanity check" in checked
-    dumped = cluster.java_alone(DUMP_LOG, "--files", str(index)).decode()
+def _check_index(index: Path) -> None:
+    assert (
+        b"passed sanity check" in run_tool(DUMP_LOG, ["--files", str(index), "--index-sanity-check"]).stdout
+    )
+    dumped = run_tool(DUMP_LOG, ["--files", str(index)])
     # The first roll is at a random size. A segment that begins with its highest timestamp has one time index entry.
-    entries = len(dumped.splitlines()) - 1
+    entries = len(dumped.stdout.splitlines()) - 1
     assert entries >= (1 if index.suffix == ".timeindex" else 2), "hardly any entries"
-    for complaint in ("mismatch", "Mismatch", "not found", "Found timestamp", "out of order"):
-        assert complaint not in dumped
+    # The tool reports entries that contradict the log on standard error, and still exits with 0.
+    assert not re.search(
+        rb"(?i)mismatch|not found|found timestamp|out of order", dumped.stdout + dumped.stderr
+    )
 
 
 def test_the_perf_producer(cluster: Cluster) -> None:

@@ -22,6 +22,7 @@ from tests.harness.kafka_tools import (
     DUMP_LOG,
     TRANSACTIONS,
 )
+from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.foreign
 PATIENCE_S = 300.0
@@ -130,7 +131,11 @@ def test_kafka_dump_log_reads_the_log_of_transactions(
         pytest.skip("needs the broker's files")
     topic, transactional_id, producer = open_transaction
     producer.commit_transaction(PATIENCE_S)
+    # A commit returns when its outcome is durable. The markers follow, and then the last state.
+    assert await_ends(cluster.bootstrap, topic, 1) == ""
     assert [message.value() for message in read_all(cluster.bootstrap, topic, 1)] == [b"one", b"two"]
+    describe = (TRANSACTIONS, "describe", "--transactional-id", transactional_id)
+    wait_for(lambda: b"CompleteCommit" in cluster.java(*describe))
     data = cluster.broker.log_directory(topic, 0).parent
     logs = [
         log

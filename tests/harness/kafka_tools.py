@@ -33,7 +33,7 @@ TOPICS = f"{TOOLS}.TopicCommand"
 TRANSACTIONS = f"{TOOLS}.TransactionsCommand"
 
 # The JVM logs to standard output, which the tests parse, so its log is disabled.
-_JVM_OPTIONS = (
+JVM_OPTIONS = (
     "-Xmx256M",
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
@@ -50,12 +50,12 @@ def tool_command(main_class: str, arguments: Sequence[str]) -> Iterator[list[str
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
     if archive.exists():
-        yield java_command(main_class, arguments, jvm=(*_JVM_OPTIONS, f"-XX:SharedArchiveFile={archive}"))
+        yield java_command(main_class, arguments, jvm=(*JVM_OPTIONS, f"-XX:SharedArchiveFile={archive}"))
         return
     # Other test processes must not map an incomplete archive.
     partial = archive.with_suffix(f".{os.getpid()}.partial")
     try:
-        yield java_command(main_class, arguments, jvm=(*_JVM_OPTIONS, f"-XX:ArchiveClassesAtExit={partial}"))
+        yield java_command(main_class, arguments, jvm=(*JVM_OPTIONS, f"-XX:ArchiveClassesAtExit={partial}"))
         if partial.exists():
             partial.replace(archive)
     finally:
