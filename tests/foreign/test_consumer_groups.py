@@ -201,7 +201,9 @@ def test_the_pause_of_consumers_that_stay(three_brokers, tmp_path, protocol):
 
 
 def kafka_tool(brokers, main_class, *arguments):
-    return run_tool(main_class, ["--bootstrap-server", brokers.bootstrap, *arguments]).decode()
+    return run_tool(
+        main_class, ["--bootstrap-server", brokers.bootstrap, *arguments], own_jvm=True
+    ).stdout.decode()
 
 
 def test_kafkas_tools_consume_by_pattern_then_reset_and_delete_the_group(three_brokers):

@@ -83,7 +83,7 @@ class Migration:
         for line in lines:
             line = line.replace("$KAFKA", self.kafka.bootstrap).replace("$STRANDLINE", self.target.bootstrap)
             line = line.replace("--command-config ", f"--command-config {self.directory}/")
-            run_tool(main_class, shlex.split(line.replace("\\\n", ""))[1:])
+            run_tool(main_class, shlex.split(line.replace("\\\n", ""))[1:], own_jvm=True)
 
     def succeeds(self, start: str) -> bool:
         """Run the page's command that begins with `start`."""

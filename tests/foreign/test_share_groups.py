@@ -190,7 +190,7 @@ async def find_coordinator(brokers, key_type, key):
 def await_no_lag(brokers, group, partitions):
     def lags():
         arguments = ["--bootstrap-server", brokers.bootstrap, "--describe", "--group", group.name]
-        lines = run_tool(SHARE_GROUPS, arguments).decode().splitlines()
+        lines = run_tool(SHARE_GROUPS, arguments, own_jvm=True).stdout.decode().splitlines()
         return [line.split()[-1] for line in lines if line.startswith(group.name)]
 
     wait_for(lambda: lags() == ["0"] * partitions, interval_s=1)
