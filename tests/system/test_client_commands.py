@@ -27,7 +27,6 @@ from strandline_operator.cli.client import UnknownTopicError
 
 DEADLINE_S = 60
 PASSWORD = "geheim =\u00e4"
-KEEP_OLD_RECORDS = ("--config", "retention.ms=-1")
 
 
 class Shell:
@@ -75,7 +74,6 @@ def test_json_keeps_every_byte_of_a_record(shell: Shell) -> None:
             "timestamp": 1700000000000,
         }
     )
-    shell.out("topics", "create", "bytes", "bytes-2", *KEEP_OLD_RECORDS)
     shell.out("produce", "bytes", "--json", text=line.encode())
     first = shell.out("consume", "bytes", "--json")
     shell.out("produce", "bytes-2", "--json", text=first.encode())
@@ -116,7 +114,6 @@ def test_control_characters_of_records_do_not_reach_a_terminal(shell: Shell) -> 
 
 def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
     lines = (json.dumps({"value": str(ms), "timestamp": 1_700_000_000_000 + ms}) for ms in (93, 94, 95))
-    shell.out("topics", "create", "timed", *KEEP_OLD_RECORDS)
     shell.out("produce", "timed", "--json", text="\n".join(lines).encode())
     shown = shell.out("consume", "timed", "--from", "1", "-n", "1", "--show", "value,time")
     assert shown == "2023-11-14T22:13:20.094Z\t94\n"
