@@ -19,6 +19,7 @@ import os
 import secrets
 import shutil
 import socket
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,10 +38,24 @@ HTTP_PORT_OFFSET = 1000
 _MAX_LOG_BYTES = 16 << 20
 _TOKEN_BYTES = 32
 _RESERVE_BYTES = 8 << 20
+_LOCK_ATTEMPTS = 100
+_LOCK_RETRY_S = 0.05
 
 
 class LayoutError(Exception):
     """The data directory or a port cannot be used. The message includes the next step."""
+
+
+def _lock_exclusively(fd: int) -> None:
+    """Lock a file, after waiting for the brief shared locks of `DataDir.in_use`. Raises BlockingIOError."""
+    for _ in range(_LOCK_ATTEMPTS):
+        # The shared lock fails only if a supervisor holds the file.
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        with contextlib.suppress(BlockingIOError):
+            return fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_UN)
+        time.sleep(_LOCK_RETRY_S)
+    return fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 class DataDir:
@@ -131,7 +146,7 @@ class DataDir:
                 f"{self.path} cannot be used: {error.strerror}; choose another --data-dir"
             ) from error
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock_exclusively(fd)
         except BlockingIOError:
             holder = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
             os.close(fd)
