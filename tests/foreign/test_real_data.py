@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from examples.real_data import Client, Confluent, DifferenceError, Record, Run, find_source
-from tests.foreign.cluster import Cluster, run
+from tests.foreign.cluster import Cluster, real_records, run
 from tests.harness.examples import EXAMPLES
 
 pytestmark = pytest.mark.foreign
@@ -47,10 +48,10 @@ class Lying(Client):
 
 
 @pytest.mark.parametrize("lie", ["value", "header", "timestamp", "twice", "missing"])
-def test_a_difference_is_noticed(cluster: Cluster, lie: str) -> None:
-    source = find_source(None)
-    if source is None:
-        pytest.skip("no package index on this machine")
+def test_a_difference_is_noticed(cluster: Cluster, lie: str, tmp_path: Path) -> None:
+    index = tmp_path / "Packages"  # every pass over apt's own index would start apt-cache
+    index.write_bytes(b"\n".join(record.value for record in real_records()))
+    source = find_source(index)
     program = Run(cluster.bootstrap, source, partitions=3, replicas=1, limit=100)
     topic = cluster.new_topic(partitions=3)
     program.send(Confluent(cluster.bootstrap), topic)
