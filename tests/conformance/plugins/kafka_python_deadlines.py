@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import threading
 from typing import Any
 
 from kafka import KafkaAdminClient, KafkaConsumer
@@ -38,5 +39,7 @@ _extend(FutureRecordMetadata, "get", "timeout", _DEADLINE_S)
 _extend(KafkaAdminClient, "delete_records", "timeout_ms", 1000 * _DEADLINE_S)
 _extend(KafkaConsumer, "bootstrap", "timeout_ms", 1000 * _DEADLINE_S)
 _extend(KafkaConsumer, "position", "timeout_ms", 1000 * _DEADLINE_S)
+# The suite allows a consumer thread 5 s to leave its group.
+_extend(threading.Thread, "join", "timeout", _DEADLINE_S, shortest=5)
 # Iterating over a consumer polls for `consumer_timeout_ms`, so this also extends that timeout.
 _extend(KafkaConsumer, "poll", "timeout_ms", 1000 * _DEADLINE_S, shortest=_SHORTEST_POLL_FOR_RECORDS_MS)
