@@ -47,7 +47,7 @@ from strandline_operator.controller.adoption import (
 )
 from strandline_operator.controller.losses import cluster_losses, config_losses
 from strandline_operator.controller.topics import undelete_target
-from strandline_operator.controller.world import TopicSets, World
+from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 from strandline_operator.validation.manifests import Document, validate
 from strandline_operator.validation.schema import ManifestError, Problem, child_path
 
@@ -367,7 +367,10 @@ def _change(old: Object | None, wanted: Object) -> ObjectChange:
 
 
 def _difference(old: Object, wanted: Object) -> list[Operation]:
-    """Return a patch that replaces the spec and adds the declared labels and annotations. Others are preserved."""
+    """Return a patch that replaces the spec and adds the declared labels and annotations.
+
+    Others are preserved, except the annotation that pauses the object, because only a manifest can have set it.
+    """
     operations: list[Operation] = []
     if old["spec"] != wanted["spec"]:
         operations.append({"op": "replace", "path": "/spec", "value": wanted["spec"]})
@@ -382,6 +385,8 @@ def _difference(old: Object, wanted: Object) -> list[Operation]:
                 {"op": "add", "path": pointer("metadata", field, key), "value": value}
                 for key, value in missing.items()
             ]
+    if ANNOTATION_PAUSED in _annotations(old).keys() - _annotations(wanted).keys():
+        operations.append({"op": "remove", "path": pointer("metadata", "annotations", ANNOTATION_PAUSED)})
     return operations
 
 

@@ -45,6 +45,17 @@ def start_with(cluster, folder, **options):
     return "\n".join(said)
 
 
+@pytest.mark.parametrize("kind", [TOPIC, CLUSTER])
+def test_a_manifest_without_the_paused_annotation_resumes_the_object(cluster, kind):
+    plain = manifest(kind, "demo", replicas=3)
+    paused = plain.replace("metadata:", 'metadata:\n  annotations: {strandline.io/paused: "true"}')
+    assert apply(cluster, paused).exit_code == 0
+    assert "unchanged" in apply(cluster, paused).stdout
+    assert "configured" in apply(cluster, plain).stdout
+    assert "strandline.io/paused" not in cluster.get(kind, "demo")["metadata"].get("annotations", {})
+    assert "unchanged" in apply(cluster, plain).stdout
+
+
 def test_the_first_manifest_works_under_any_name_and_says_what_it_removes(cluster):
     result = apply(cluster, USERS_EXAMPLE.read_text())
     assert (result.exit_code, cluster.spec["replicas"]) == (0, 1)
