@@ -919,8 +919,13 @@ class Partition:
         A follower gets `offset` from its leader. A recovering leader gets it from the manifest and starts its epoch there.
         The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
-        logger.warning("%r: discarding the log [%d, %d) and starting over at %d", self,
-                       self.log.start_offset, self.log.end_offset, offset)  # fmt: skip
+        start, end = self.log.start_offset, self.log.end_offset
+        if start == end:
+            logger.info("%r: the empty log starts at offset %d", self, offset)
+        else:
+            logger.warning(
+                "%r: discarding the log [%d, %d) and starting over at %d", self, start, end, offset
+            )
         self.log.reset_to(offset, *(tail or ()))
         self.high_watermark = offset
         if self.leadership is not None:
