@@ -44,7 +44,7 @@ def test_delete_prints_the_command_that_undoes_it(data_dir):
     strandline("produce", "kept", "--data-dir", data_dir, stdin=TEXT)
     deleted = invoke("delete", "topic", "kept", "--data-dir", data_dir)
     assert (deleted.exit_code, deleted.stdout) == (0, "topic/kept deleted\n")
-    assert "will be erased in 24h" in deleted.stderr
+    assert "will be purged in 24h" in deleted.stderr
     _, *words = shlex.split(deleted.stderr.rpartition("until then: ")[2])
     assert strandline(*words) == "topic/kept undeleted\n"
     # The command writes to the cluster store, and the broker learns of the change shortly afterwards.

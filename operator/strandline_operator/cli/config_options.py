@@ -49,8 +49,19 @@ def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
-        config[key.strip()] = _in_base_unit(key.strip(), value.strip())
+        config[_config_name(key)] = _in_base_unit(key.strip(), value.strip())
     return config
+
+
+def parse_changes(assignments: Sequence[str], unset: Sequence[str]) -> dict[str, str | None]:
+    """Return the values of `--config` by key, and None for each key of `--unset`. Raises UsageError."""
+    return {**parse_assignments(assignments), **dict.fromkeys(map(_config_name, unset))}
+
+
+def _config_name(text: str) -> str:
+    if not text.strip():
+        raise click.UsageError("the name of a config must not be empty")
+    return text.strip()
 
 
 def incremental_changes(wanted: Mapping[str, str | None]) -> list[ConfigEntry]:

@@ -24,7 +24,7 @@ from strandline_operator.cli.client import (
     names_of,
     result_of,
 )
-from strandline_operator.cli.config_options import config_option, parse_assignments, unset_option
+from strandline_operator.cli.config_options import config_option, parse_changes, unset_option
 from strandline_operator.cli.counting import locate
 from strandline_operator.cli.denials import needs
 from strandline_operator.cli.output import (
@@ -228,13 +228,11 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
     A group need not exist yet. Set share.auto.offset.reset before a share group's first consumer starts, because it
     applies only to partitions without a start offset.
     """
-    wanted = {**parse_assignments(assignments), **dict.fromkeys(key.strip() for key in unset)}
+    wanted = parse_changes(assignments, unset)
     if not wanted:
         raise click.UsageError(
             f"no change given; for example: strandline groups alter {names[0]} --config share.auto.offset.reset=earliest"
         )
-    if "" in wanted:
-        raise click.UsageError("the name of a config must not be empty")
     admin = target.admin()
     # All groups are validated first, so that a rejected command changes nothing.
     failures = alter_configs(admin, names, wanted, validate_only=True)

@@ -29,6 +29,7 @@ from strandline_operator.cli.config_options import (
     config_option,
     incremental_changes,
     parse_assignments,
+    parse_changes,
     unset_option,
 )
 from strandline_operator.cli.denials import needs
@@ -62,9 +63,9 @@ _DELETION_ADVICE = (
     "cannot be deleted"
 )
 _REMOTE_DELETION = (
-    "the records will be erased after the Topic's deletionGracePeriod (24h by default), regardless of deletionPolicy "
-    "Retain. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on Kubernetes "
-    "with --cluster-name NAME --namespace NAME. Clusters other than Strandline erase them at once"
+    "the records will be purged after the Topic's deletionGracePeriod (24h by default), regardless of its "
+    "deletionPolicy. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on "
+    "Kubernetes with --cluster-name NAME --namespace NAME. Clusters other than Strandline delete them at once"
 )
 
 
@@ -376,7 +377,7 @@ def alter(
     """Change settings of topics, or add partitions. If a manifest declares the topic, change the manifest instead."""
     from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
 
-    wanted = {**parse_assignments(assignments), **dict.fromkeys(unset)}
+    wanted = parse_changes(assignments, unset)
     changes = incremental_changes(wanted)
     if not changes and not partitions:
         raise click.UsageError(

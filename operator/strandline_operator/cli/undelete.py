@@ -21,6 +21,7 @@ from strandline_broker.cluster.json_patch import apply as apply_patch
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
 from strandline_broker.cluster.store import ClusterStore, StoreError
+from strandline_operator.cli import summary
 from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.stored_cluster import read_world
@@ -59,12 +60,12 @@ def _deletion_warnings(name: str, topic: Topic | None, where: Sequence[str]) -> 
         else ", regardless of deletionPolicy Retain"
     )
     if grace_ms == 0:
-        yield f"the records of topic {name} will be erased at once and cannot be recovered{retain}"
+        yield f"the records of topic {name} will be purged at once and cannot be recovered{retain}"
     else:
         until = format_time(time.time_ns() // 1_000_000 + grace_ms)
         command = shlex.join(("strandline", "topics", "undelete", name, *where))
         yield (
-            f"the records of topic {name} will be erased in {period} ({until}), or earlier if a disk fills up{retain}. "
+            f"the records of topic {name} will be purged in {period} ({until}), or earlier if a disk fills up{retain}. "
             f"To get them back until then: {command}"
         )
     if topic is not None and (source := topic.meta.annotations.get(ANNOTATION_SOURCE)):
@@ -217,9 +218,10 @@ async def _wait(store: ClusterStore, cluster: str, sets: TopicSets, is_running: 
         if not any(slice_.deleting for slice_ in found.slices):
             return True
         if time.monotonic() > deadline:
+            owner = world.owner(sets.topic_name)
+            reason = summary.reason(owner.status if owner else {}) or "check that the operator is running"
             raise click.ClickException(
-                f"topic {sets.topic_name} is not undeleted after {TIMEOUT_S:.0f} s. The request stays in force, and the "
-                "conditions of its Topic say what it waits for"
+                f"topic {sets.topic_name} is not undeleted after {TIMEOUT_S:.0f} s. The request stays in force: {reason}"
             )
         await asyncio.sleep(POLL_INTERVAL_S)
     return False

@@ -57,6 +57,16 @@ def test_the_command_waits_until_the_controller_has_finished_the_deletion(cluste
     assert cluster.get(TOPIC, "orders")["status"]["topicId"] == topic["status"]["topicId"]
 
 
+def test_the_command_reports_why_the_undelete_waits(cluster, monkeypatch):
+    create_and_delete(cluster)
+    cluster.add_topic("orders", replicas=4)
+    monkeypatch.setattr(DataDir, "in_use", lambda _: True)
+    monkeypatch.setattr("strandline_operator.cli.undelete.TIMEOUT_S", -1)
+    (ready,) = (one for one in cluster.get(TOPIC, "orders")["status"]["conditions"] if one["type"] == "Ready")
+    assert ready["status"] == "False"
+    assert undelete(cluster, "orders").stderr.endswith(f"stays in force: {ready['message']}\n")
+
+
 def test_a_new_topic_of_the_same_name_is_left_alone(cluster):
     first = create_and_delete(cluster)
     cluster.add_topic("orders", deletionPolicy="Delete")
@@ -89,7 +99,7 @@ def test_the_warning_names_the_grace_period_and_the_way_back(cluster):
     cluster.add_topic("orders", deletionGracePeriod="7d")
     cluster.add_topic("scratch", deletionPolicy="Delete", deletionGracePeriod="0s")
     orders, scratch = asyncio.run(deletion_warnings(cluster.path, ["orders", "scratch"]))
-    assert "will be erased in 7d" in orders
+    assert "will be purged in 7d" in orders
     assert "regardless of deletionPolicy Retain" in orders
     assert orders.endswith(f"strandline topics undelete orders --data-dir {cluster.path}")
-    assert scratch == "the records of topic scratch will be erased at once and cannot be recovered"
+    assert scratch == "the records of topic scratch will be purged at once and cannot be recovered"
