@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.machine import Ticket, TxnPartition
     from strandline_broker.net.connection import Connection
+    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Marker
     from strandline_broker.share.state import ShareStateStore
     from strandline_broker.wire.apis import ApiKey
@@ -312,6 +313,11 @@ class BrokerApi(Protocol):
     @property
     def quotas(self) -> ClientQuotas:
         """The client quotas."""
+        ...
+
+    @property
+    def problems(self) -> Problems:
+        """What is wrong with this broker now."""
         ...
 
     @property

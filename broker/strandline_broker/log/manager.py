@@ -58,6 +58,7 @@ from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODU
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
 from strandline_broker.log.spares import Spares
+from strandline_broker.problems import Problems
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
@@ -99,6 +100,8 @@ class LogManager:
         """
         self._disk = disk
         self._clock = clock
+        self.problems = Problems(clock.now_ms)
+        """The broker's problems. The logs are its first component, so the registry is created here."""
         self._clock_offset_ms = self._read_clock_offset_ms()
         self._root = root
         self._files = FileCache(disk, max_open_files, whole_disk=True)

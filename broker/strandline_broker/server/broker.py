@@ -167,6 +167,7 @@ class Broker:
             producer_expiration_ms=config.producer_id_expiration_ms,
             in_background=self.disk_threads.removals.submit,
         )
+        self.problems = self.logs.problems
         self.storage = self._watch_storage()
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
@@ -337,6 +338,7 @@ class Broker:
             self._threads,
             self._disk,
             self.view,
+            self.problems,
         )
         self.replication = Replication(
             config,

@@ -21,6 +21,7 @@ from uuid import UUID
 
 from strandline_broker.config.broker import DIRECTORY_PREFIX
 from strandline_broker.errors import IdentityError, KafkaError
+from strandline_broker.problems import Problems
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tiering.archiver import Archiver
@@ -174,6 +175,7 @@ class Tiering:
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
+        problems: Problems | None = None,
     ) -> None:
         """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
         try:
@@ -182,6 +184,7 @@ class Tiering:
             raise IdentityError(f"tiered storage needs a UUID as cluster id, not {cluster_id!r}") from error
         self._config = config
         self.store = store
+        self.problems = problems if problems is not None else Problems(clock.now_ms)
         self.counts = counts
         """Requests sent to the bucket so far."""
         self.prices = config.prices
@@ -249,6 +252,7 @@ class Tiering:
         threads: Threads,
         disk: Disk,
         view: ClusterView,
+        problems: Problems,
     ) -> Tiering | None:
         """Create the broker's `Tiering`, or return None if no bucket is passed in or configured."""
         if bucket is not None:
@@ -271,6 +275,7 @@ class Tiering:
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
             purged_ids=lambda: view.purged_ids,
+            problems=problems,
         )
 
     def _new_id(self) -> UUID:

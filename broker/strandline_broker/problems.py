@@ -1,0 +1,152 @@
+"""What is wrong with a broker now, and what it has repaired, lost and verified (design section 4.1).
+
+Any component reports a problem here and clears it when it is over. Monitoring exports the registry, and the operator turns
+it into conditions, so a component needs no other code to reach the user. Nothing here affects a probe or an election.
+
+The registry is in memory. A component reports a problem again after a restart, and the operator keeps the history in the
+Topic's status. Use the registry only on the event loop's thread.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from enum import StrEnum
+from typing import Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+PartitionId: TypeAlias = tuple[UUID, int]
+"""A topic id and a partition index."""
+
+MAX_PROBLEMS_PER_KIND: Final = 1000
+"""Further problems of a kind are dropped until one is cleared. The limit is per kind, so that no kind hides another."""
+MAX_INCIDENTS: Final = 200
+"""The number of recent repairs and losses that are kept."""
+MAX_CAUSE: Final = 1200
+"""The length limit of a cause, which may contain an object key of 1,024 characters."""
+
+
+class Kind(StrEnum):
+    """The kinds of problems. Each value is the reason of a condition and the `reason` label of a metric."""
+
+    PARTITION_UNAVAILABLE = "PartitionUnavailable"
+    """The leader knows that it cannot accept or serve records of a partition."""
+    REQUESTS_FAILING = "RequestsFailing"
+    """Produce or Fetch requests keep failing or hanging on a partition, whatever the cause."""
+    DISK_STALLED = "DiskStalled"
+    """A call to the volume has missed its deadline."""
+    REPLICA_DAMAGED = "ReplicaDamaged"
+    """This broker's copy of a partition is damaged and not repaired yet."""
+    OBJECT_DAMAGED = "ObjectDamaged"
+    """An object in the bucket is damaged or missing and not repaired yet."""
+    CLEANER_STOPPED = "CleanerStopped"
+    """A log, or every log, is no longer compacted."""
+    UPLOADS_FAILING = "UploadsFailing"
+    """Records or metadata that a restore needs do not reach the bucket."""
+    BUCKET_OPERATION_FAILING = "BucketOperationFailing"
+    """Another operation on the bucket keeps failing, such as a deletion, a listing or a read."""
+    SHARE_PARTITION_BLOCKED = "SharePartitionBlocked"
+    """A share group waits for records that cannot be read."""
+    SUPERSEDED = "Superseded"
+    """Another cluster was restored from this cluster's bucket and has replaced this cluster."""
+
+
+_LEADER_ONLY: Final = frozenset(Kind) - {Kind.REPLICA_DAMAGED, Kind.CLEANER_STOPPED, Kind.DISK_STALLED}
+
+
+class Tier(StrEnum):
+    """Where a copy of records is stored."""
+
+    VOLUME = "volume"
+    BUCKET = "bucket"
+
+
+class Problem(NamedTuple):
+    """A problem that has lasted since `since_ms`. `partition` is None if it concerns the whole broker."""
+
+    kind: Kind
+    partition: PartitionId | None
+    cause: str
+    next_step: str
+    since_ms: int
+
+
+class Incident(NamedTuple):
+    """A repair or a loss in one tier of a partition."""
+
+    partition: PartitionId
+    tier: Tier
+    what: str
+    at_ms: int
+    lost: bool
+
+
+class Problems:
+    """The problems of one broker. `now_ms` returns the wall-clock time."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._open: dict[Kind, dict[tuple[PartitionId | None, str], Problem]] = {kind: {} for kind in Kind}
+        self._verified_ms: dict[PartitionId, dict[Tier, int]] = {}
+        self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
+        """The most recent repairs and losses, oldest first."""
+        self.repairs: Counter[Tier] = Counter()
+        self.losses: Counter[Tier] = Counter()
+
+    def report(
+        self,
+        kind: Kind,
+        cause: str,
+        partition: PartitionId | None = None,
+        *,
+        key: str = "",
+        next_step: str = "",
+    ) -> None:
+        """Report a problem, or update its text. It lasts until `clear` is called with the same kind, partition and key.
+
+        `cause` is a clause without a final period. It must hold no secret, and no count or duration that keeps changing,
+        because each new text costs a status write. `key` separates problems of one kind and partition, such as two
+        operations. `next_step` replaces the kind's usual advice.
+        """
+        problems = self._open[kind]
+        former = problems.get((partition, key))
+        if former is not None or len(problems) < MAX_PROBLEMS_PER_KIND:
+            since_ms = former.since_ms if former is not None else self._now_ms()
+            problems[partition, key] = Problem(kind, partition, cause[:MAX_CAUSE], next_step, since_ms)
+
+    def clear(self, kind: Kind, partition: PartitionId | None = None, *, key: str = "") -> None:
+        """End a problem, if it exists."""
+        self._open[kind].pop((partition, key), None)
+
+    def record_repair(self, partition: PartitionId, tier: Tier, what: str) -> None:
+        """Record that a copy in `tier` was replaced by a verified one. `what` names the records or the file."""
+        self.repairs[tier] += 1
+        self.incidents.append(Incident(partition, tier, what[:MAX_CAUSE], self._now_ms(), lost=False))
+
+    def record_loss(self, partition: PartitionId, tier: Tier, what: str) -> None:
+        """Record that no good copy exists of the records that `what` names. Call it once for each loss."""
+        self.losses[tier] += 1
+        self.incidents.append(Incident(partition, tier, what[:MAX_CAUSE], self._now_ms(), lost=True))
+
+    def record_verification(self, partition: PartitionId, tier: Tier) -> None:
+        """Record that a scrub has just checked all of a partition in `tier`."""
+        self._verified_ms.setdefault(partition, {})[tier] = self._now_ms()
+
+    def verified_ms(self, partition: PartitionId, tier: Tier) -> int | None:
+        """Return when a scrub last finished, or None if none has since the broker started."""
+        return self._verified_ms.get(partition, {}).get(tier)
+
+    def __iter__(self) -> Iterator[Problem]:
+        """Yield the open problems, by kind and then oldest first."""
+        for problems in self._open.values():
+            yield from problems.values()
+
+    def prune(self, is_hosted: Callable[[PartitionId], bool], is_led: Callable[[PartitionId], bool]) -> None:
+        """Forget partitions that have left this broker, and the leader's problems of those that it no longer leads."""
+        for kind, problems in self._open.items():
+            applies = is_led if kind in _LEADER_ONLY else is_hosted
+            for partition, key in list(problems):
+                if partition is not None and not applies(partition):
+                    del problems[partition, key]
+        for partition in [partition for partition in self._verified_ms if not is_hosted(partition)]:
+            del self._verified_ms[partition]
