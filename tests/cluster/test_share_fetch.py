@@ -24,10 +24,11 @@ from tests.harness.share_client import (
 from tests.harness.share_queue import GROUP, queue
 from tests.harness.trio import TOPIC
 
-from strandline_broker.api.share_delivery import cache, operation, sessions
-from strandline_broker.api.share_delivery.leader import VERIFY_INTERVAL_S
+from strandline_broker.api.share_delivery import operation, sessions
 from strandline_broker.cluster import model
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
+from strandline_broker.delivery import cache
+from strandline_broker.delivery.leader import VERIFY_INTERVAL_S
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import AclRule, Operation, Permission, ResourceType
 from strandline_broker.server import registration
@@ -166,7 +167,7 @@ async def test_acquisitions_leave_no_timers_behind(q):
 
     def recording(when, callback, *arguments, **options):
         handle = call_at(when, callback, *arguments, **options)
-        if "share_delivery" in getattr(callback, "__module__", ""):
+        if "delivery" in getattr(callback, "__module__", ""):
             timers.append(handle)
         return handle
 

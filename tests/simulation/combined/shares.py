@@ -32,9 +32,9 @@ from tests.simulation.frames import ChannelClosed
 from tests.simulation.loop import current_process
 from tests.simulation.schedule import Step
 
-from strandline_broker.api.share_delivery.leader import SharePartitionLeader
 from strandline_broker.cluster.flush import request_of
 from strandline_broker.cluster.model import CLUSTER, Cluster
+from strandline_broker.delivery.leader import SharePartitionLeader
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_operator.controller.flush import request_flush

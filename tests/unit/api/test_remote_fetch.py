@@ -15,9 +15,9 @@ from tests.harness.api.remote_fetch import (
     settle,
 )
 
-from strandline_broker.api import remote_reads
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.transactions import AbortedTransaction
+from strandline_broker.replica import remote_reads
 from strandline_broker.replica.remote import (
     NotRemote,
     RemoteCorrupt,

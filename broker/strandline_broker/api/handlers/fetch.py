@@ -11,7 +11,7 @@ Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-
 
 Local records are never copied into Python. A response holds slices of segment files, which the network layer passes to
 sendfile. A request that finds fewer than `min_bytes` is parked, with its connection muted, until enough data arrives or it
-times out. Records that are only in the bucket are read by `api.remote_reads`.
+times out. Records that are only in the bucket are read by `replica.remote_reads`.
 
 With isolation level 1 (read committed), a client receives and waits for records below the last stable offset only. The
 response lists the aborted transactions that overlap the records, and the client filters them out.
@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.authorization import READ_TOPIC
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
-from strandline_broker.api.remote_reads import MAX_PER_FETCH, RemoteReads
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
 from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
 
 if TYPE_CHECKING:
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from strandline_broker.api.fetch_sessions import FetchSession, FetchSessionCache, FetchTarget, TopicKey
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.held_requests import HeldRequests
-    from strandline_broker.api.remote_reads import RemoteRead
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.replica.remote_reads import RemoteRead
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import FileSlice
     from strandline_broker.wire.apis import RequestHeader

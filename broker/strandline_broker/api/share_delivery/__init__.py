@@ -1,1 +1,1 @@
-"""Delivers records to the members of share groups, on the partition leader. Imported on the first share request."""
+"""The sessions and requests of share consumers. Imported on the first share request."""

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.brokers import share_version
-from strandline_broker.api.share_delivery.cache import SharePartitions
-from strandline_broker.api.share_delivery.leader import Environment
 from strandline_broker.api.share_delivery.sessions import ShareSessions
+from strandline_broker.delivery.cache import SharePartitions
+from strandline_broker.delivery.leader import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.api.context import BrokerApi
-    from strandline_broker.api.remote_reads import RemoteReads
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.wire.share import ShareRequest
 
 logger = logging.getLogger(__name__)

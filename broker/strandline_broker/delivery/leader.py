@@ -23,9 +23,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from strandline_broker.api.share_delivery.batches import PartitionReader
-from strandline_broker.api.share_delivery.loading import begin_state, undo_truncated
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.delivery.batches import PartitionReader
+from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Mapping, Sequence
 
-    from strandline_broker.api.remote_reads import RemoteReads
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.limits import RateLimitedLog
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState, ShareStateStore
     from strandline_broker.wire.fetch import Part

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.api.share_delivery.leader import Environment, SharePartitionLeader, not_acquired
+from strandline_broker.delivery.leader import Environment, SharePartitionLeader, not_acquired
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, note_reached
 from strandline_broker.share.state import SharePartitionKey

@@ -28,10 +28,10 @@ from strandline_broker.wire.batch import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from strandline_broker.api.remote_reads import RemoteRead, RemoteReads, RemoteWaiter
     from strandline_broker.log.segment import Segment
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.replica.remote_reads import RemoteRead, RemoteReads, RemoteWaiter
     from strandline_broker.share.partition import Demand, SharePartition
     from strandline_broker.wire.fetch import Part
     from strandline_broker.wire.share import AcquiredRecords
