@@ -30,8 +30,9 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.group import classic_protocol, requests
-from strandline_broker.group.classic_group import ClassicGroup, GroupState
+from strandline_broker.group import requests
+from strandline_broker.group.classic import protocol as classic_protocol
+from strandline_broker.group.classic.group import ClassicGroup, GroupState
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.records import (

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.group import classic_protocol, requests
-from strandline_broker.group.classic_group import ClassicGroup, GroupState, Member
+from strandline_broker.group import requests
+from strandline_broker.group.classic import protocol as classic_protocol
+from strandline_broker.group.classic.group import ClassicGroup, GroupState, Member
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.modern.group import Part, swap
 from strandline_broker.group.modern.keys import Key

@@ -17,8 +17,10 @@ from functools import partial
 from typing import Any
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.group import classic_group, classic_protocol, offsets, requests
-from strandline_broker.group.classic_group import ClassicGroup
+from strandline_broker.group import offsets, requests
+from strandline_broker.group.classic import group as classic_group
+from strandline_broker.group.classic import protocol as classic_protocol
+from strandline_broker.group.classic.group import ClassicGroup
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import classic_members, heartbeat, membership, migration
 from strandline_broker.group.consumer import records as consumer_records

@@ -15,8 +15,8 @@ import random
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.group import requests
-from strandline_broker.group.classic_group import CONSUMER_PROTOCOL_TYPE
-from strandline_broker.group.classic_protocol import KNOWN_MEMBER_ID_REQUIRED
+from strandline_broker.group.classic.group import CONSUMER_PROTOCOL_TYPE
+from strandline_broker.group.classic.protocol import KNOWN_MEMBER_ID_REQUIRED
 from strandline_broker.group.consumer import embedded, membership, migration, patterns, reconciliation
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.consumer.heartbeat import new_member_id

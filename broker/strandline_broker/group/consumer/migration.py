@@ -18,8 +18,10 @@ from functools import partial
 from typing import Any
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, quoted
-from strandline_broker.group import classic_group, classic_protocol, requests
-from strandline_broker.group.classic_group import CONSUMER_PROTOCOL_TYPE, ClassicGroup, GroupState
+from strandline_broker.group import requests
+from strandline_broker.group.classic import group as classic_group
+from strandline_broker.group.classic import protocol as classic_protocol
+from strandline_broker.group.classic.group import CONSUMER_PROTOCOL_TYPE, ClassicGroup, GroupState
 from strandline_broker.group.consumer import embedded
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.consumer.records import ClassicMetadata, Current, Member

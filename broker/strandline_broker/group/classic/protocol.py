@@ -25,7 +25,7 @@ from dataclasses import dataclass
 
 from strandline_broker.errors import ErrorCode, quoted, quoted_all
 from strandline_broker.group import requests
-from strandline_broker.group.classic_group import (
+from strandline_broker.group.classic.group import (
     PREVIOUS_STATES,
     ClassicGroup,
     GroupState,

@@ -17,7 +17,7 @@ from tests.harness.group.support import Driver, subscription
 from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.group.classic_group import ClassicGroup, GroupState
+from strandline_broker.group.classic.group import ClassicGroup, GroupState
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.offsets import DeletedTopics
 from strandline_broker.group.requests import (

@@ -1,4 +1,4 @@
-"""Configuration, timers, protocol choice, error translation, names that are too long, groups that are too large."""
+"""Classic groups: the choice of a protocol, member ids, limits, and groups that were loaded from the log."""
 
 from __future__ import annotations
 
@@ -9,29 +9,13 @@ import pytest
 from tests.harness.group.support import Driver, subscription
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.group import classic_protocol
-from strandline_broker.group.classic_group import Member, Protocols, select_protocol, subscribed_topics
+from strandline_broker.group.classic import protocol as classic_protocol
+from strandline_broker.group.classic.group import Member, Protocols, select_protocol, subscribed_topics
 from strandline_broker.group.config import GroupConfig
-from strandline_broker.group.outbox import response_error
 from strandline_broker.group.records import GroupValue, MemberValue, encode_group_key, encode_group_value
 from strandline_broker.group.requests import JoinRequest
 from strandline_broker.group.shard import GroupShard
-from strandline_broker.machine import Effects, TimerTable
-
-
-def test_later_deadlines_are_noted_and_earlier_ones_announced() -> None:
-    timers = TimerTable()
-    key = ("k",)
-    assert timers.arm(key, 100) == (key, 100)
-    assert timers.arm(key, 200) is None
-    assert timers.fire(key, 100) == (False, (key, 200))
-    assert timers.arm(key, 150) == (key, 150)
-    assert timers.fire(key, 150) == (True, None)
-    assert timers.fire(key, 999) == (False, None)
-    assert timers.cancel(key) is None
-    timers.arm(key, 1)
-    assert timers.cancel(key) == (key, None)
-    assert key not in timers
+from strandline_broker.machine import Effects
 
 
 def member(name: str, *protocols: str) -> Member:
@@ -73,14 +57,6 @@ def test_repeated_protocols_count_once() -> None:
         ("a", b"1"),
         ("b", b"2"),
     )
-
-
-def test_why_appends_fail() -> None:
-    assert response_error(ErrorCode.NOT_LEADER_OR_FOLLOWER) is ErrorCode.NOT_COORDINATOR
-    assert response_error(ErrorCode.KAFKA_STORAGE_ERROR) is ErrorCode.NOT_COORDINATOR
-    assert response_error(ErrorCode.REQUEST_TIMED_OUT) is ErrorCode.COORDINATOR_NOT_AVAILABLE
-    assert response_error(ErrorCode.RECORD_LIST_TOO_LARGE) is ErrorCode.UNKNOWN_SERVER_ERROR
-    assert response_error(ErrorCode.INVALID_PRODUCER_EPOCH) is ErrorCode.INVALID_PRODUCER_EPOCH
 
 
 _JOIN = JoinRequest("g", "", 10_000, 10_000, "consumer", (("range", b""),), api_version=3)

@@ -1,6 +1,6 @@
 """The members, generation and state of a classic group, and the operations that keep them consistent.
 
-`classic_protocol` decides when to call these operations. Only this module responds to a member's parked requests, which
+`classic.protocol` decides when to call these operations. Only this module responds to a member's parked requests, which
 ensures that each gets exactly one response.
 
 ```
