@@ -7,6 +7,7 @@ RUN python -m venv --without-pip /opt/strandline \
     && pip --python /opt/strandline/bin/python install --no-cache-dir --only-binary :all: --require-hashes \
         --requirement requirements.lock
 COPY pyproject.toml README.md LICENSE ./
+COPY cli cli
 COPY operator operator
 COPY broker broker
 COPY tiered tiered

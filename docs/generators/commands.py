@@ -8,9 +8,9 @@ from typing import Final
 import click
 from docs.generators.markdown import page, table
 
-from strandline_operator.cli import COMMANDS, main
+from strandline_cli.main import COMMANDS, main
 
-_SOURCE: Final = "the help texts in operator/strandline_operator/cli"
+_SOURCE: Final = "the help texts in cli/strandline_cli/commands"
 _WIDTH: Final = 110
 _INTRODUCTION: Final = """\
 Each page shows the output of `--help`. Commands exit with 0 on success, with 1 on a failure and with 2 on wrong usage.

@@ -1,4 +1,4 @@
-"""Kopf handlers, the controller, Kubernetes manifests and the command line."""
+"""Kopf handlers, the controller and Kubernetes manifests."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_operator.cli.summary import condition, problems
+from strandline_cli.store.summary import condition, problems
 
 
 def on_brokers(*broker_ids):

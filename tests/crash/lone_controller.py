@@ -11,7 +11,7 @@ import sys
 import time
 
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_operator.cli.layout import CLUSTER_NAME
+from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_operator.controller.loop import Controller
 
 

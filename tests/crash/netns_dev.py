@@ -12,9 +12,9 @@ import sys
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from strandline_operator.cli.dev.processes import DevOptions, make_processes, read_stored, stop_orphans
-from strandline_operator.cli.dev.session import run_session
-from strandline_operator.cli.layout import DataDir
+from strandline_cli.dev.processes import DevOptions, make_processes, read_stored, stop_orphans
+from strandline_cli.dev.session import run_session
+from strandline_cli.store.layout import DataDir
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,7 +194,7 @@ def take(
 
 
 def _scale(cluster: NemesisCluster, brokers: int) -> subprocess.Popen[str]:
-    program = [sys.executable, "-m", "strandline_operator.cli", "scale", str(brokers), "--wait"]
+    program = [sys.executable, "-m", "strandline_cli", "scale", str(brokers), "--wait"]
     return subprocess.Popen(
         [*program, "--data-dir", str(cluster.data_dir)],
         stdout=subprocess.PIPE,

@@ -34,7 +34,7 @@ from tests.harness.dev_cluster import DevCluster
 
 from strandline_broker.cluster.model import LEASE
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_operator.cli.summary import read_leases
+from strandline_cli.store.summary import read_leases
 
 TOPIC = "tiered"
 FIRST_MS = 1_700_000_000_000

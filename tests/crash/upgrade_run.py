@@ -61,7 +61,7 @@ SETTINGS = (
 SITE_CUSTOMIZE = """
 import pathlib, sys
 tree = (pathlib.Path(__file__).parent / "tree").read_text()
-sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "operator", "tiered") if tree]
+sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "cli", "operator", "tiered") if tree]
 """
 Values = dict[tuple[str, bytes], bytes]
 

@@ -14,7 +14,7 @@ from tests.harness.trio import patch_spec
 from tests.simulation.store import MemoryStore, StoreServer
 
 from strandline_broker.cluster.model import CLUSTER, new_object
-from strandline_operator.cli.bootstrap.runner import Platform, run_restore
+from strandline_cli.restore.runner import Platform, run_restore
 
 _seeds = itertools.count(1)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from click.testing import CliRunner, Result
 
-from strandline_operator.cli import main
+from strandline_cli.main import main
 
 PROGRAM = Path(sys.executable).with_name("strandline")
 

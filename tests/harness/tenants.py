@@ -22,7 +22,7 @@ from strandline_broker.cluster.model import CLUSTER, NAMESPACE, TOPIC, USER, new
 from strandline_broker.cluster.store import NotFound, Unavailable
 from strandline_broker.cluster.user_credentials import entries_of, read_credentials
 from strandline_broker.security.acl import Operation, ResourceType
-from strandline_operator.cli.bootstrap.runner import Platform, run_restore
+from strandline_cli.restore.runner import Platform, run_restore
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.outsiders import reject_outsiders
 from strandline_operator.controller.users import Connection, UserController

@@ -8,7 +8,12 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-PACKAGES = {"operator": "strandline_operator", "broker": "strandline_broker", "tiered": "strandline_tiered"}
+PACKAGES = {
+    "cli": "strandline_cli",
+    "operator": "strandline_operator",
+    "broker": "strandline_broker",
+    "tiered": "strandline_tiered",
+}
 _OTHER_PYTHON_FOLDERS = ("tests", "benchmarks", "docs", "examples", "e2e")
 _PAGE_PATTERNS = ("*.md", "docs/**/*.md", "tests/**/*.md", "manifests/**/*.md", "examples/**/*.md")
 

@@ -53,7 +53,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     assert {f"strandline_operator/crds/{entry.plural}.yaml" for entry in definitions().values()} <= names
-    tracked = run("git", "ls-files", "operator", "broker", "tiered", folder=REPOSITORY).split()
+    tracked = run("git", "ls-files", "cli", "operator", "broker", "tiered", folder=REPOSITORY).split()
     assert {name.partition("/")[2] for name in tracked} <= names
 
 

@@ -9,8 +9,8 @@ import pytest
 from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_operator.cli import topics
-from strandline_operator.cli.admin import groups
+from strandline_cli.client.admin import groups
+from strandline_cli.commands import topics
 
 
 @pytest.fixture(scope="module")

@@ -16,8 +16,8 @@ import pytest
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.pages import ROOT, SECURITY_GUIDES, Command, commands, run
 
-from strandline_operator.cli import main
-from strandline_operator.cli.words import Commands
+from strandline_cli.commands.words import Commands
+from strandline_cli.main import main
 
 pytestmark = pytest.mark.long_running
 PAGES = (

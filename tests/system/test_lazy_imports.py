@@ -11,7 +11,7 @@ import sys
 import pytest
 from tests.harness.ports import reserve_ports
 
-CLI = "strandline_operator.cli"
+CLI = "strandline_cli.commands"
 INTER_BROKER = """
 import asyncio, random, sys
 from concurrent.futures import ThreadPoolExecutor

@@ -22,8 +22,8 @@ from tests.harness.pages import ROOT, SECURITY_GUIDES, Command, commands
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
-from strandline_operator.cli.admin import transactions
-from strandline_operator.cli.admin.python_settings import translate
+from strandline_cli.client.admin import transactions
+from strandline_cli.client.admin.python_settings import translate
 
 pytestmark = pytest.mark.long_running
 # Brokers apply these commands' changes a moment after the commands return.

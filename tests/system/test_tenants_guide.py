@@ -11,8 +11,8 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
 from strandline_broker.cluster.model import TOPIC, USER
-from strandline_operator.cli.layout import open_store
-from strandline_operator.cli.summary import condition
+from strandline_cli.store.layout import open_store
+from strandline_cli.store.summary import condition
 
 pytestmark = pytest.mark.long_running
 

@@ -53,7 +53,7 @@ class Processes:
         arguments = [argument for setting in settings for argument in ("--set", setting)]
         with (self._folder / f"broker-{broker_id}.log").open("ab") as log:
             self.running[broker_id] = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "strandline_operator.cli", "broker", *arguments,
+                sys.executable, "-m", "strandline_cli", "broker", *arguments,
                 stdout=log, stderr=log, env=self._environment,
             )  # fmt: skip
 

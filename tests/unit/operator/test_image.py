@@ -11,7 +11,7 @@ from packaging.utils import canonicalize_name
 from tests.harness.commands import invoke
 
 from strandline_broker.config.broker import from_environment
-from strandline_operator.cli.dev.command import dev
+from strandline_cli.commands.dev import dev
 
 ROOT = Path(__file__).resolve().parents[3]
 IMAGE_ENVIRONMENT = dict(re.findall(r"\b(STRANDLINE_\w+)=(\S+)", (ROOT / "Dockerfile").read_text()))

@@ -21,7 +21,7 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_operator.cli.layout import DataDir
+from strandline_cli.store.layout import DataDir
 from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.controller.objects import Outcome
 from strandline_operator.validation.schema import definitions

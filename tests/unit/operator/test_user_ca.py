@@ -12,7 +12,7 @@ from tests.harness.operator.kubernetes.builders import cluster_of
 
 from strandline_broker.cluster.model import USER, User, new_object, new_secret
 from strandline_broker.cluster.store import Invalid
-from strandline_operator.cli import client_settings
+from strandline_cli.client import settings as client_settings
 from strandline_operator.controller.user_passwords import Connection, sync_password
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection

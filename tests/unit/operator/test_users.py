@@ -33,9 +33,9 @@ from strandline_broker.cluster.user_credentials import (
     read_credentials,
 )
 from strandline_broker.security.users import ScramMechanism, stored_users
-from strandline_operator.cli import client_settings as settings_file
-from strandline_operator.cli import passwords as files
-from strandline_operator.cli.passwords import FolderPasswords
+from strandline_cli.client import settings as settings_file
+from strandline_cli.store import passwords as files
+from strandline_cli.store.passwords import FolderPasswords
 from strandline_operator.controller import users as module
 from strandline_operator.controller.user_passwords import Connection, StoredPassword, client_settings
 from strandline_operator.controller.users import UserController

@@ -75,7 +75,7 @@ def test_docstrings_that_contradict_are_rejected(tmp_path: Path, titles: list[st
 
 def test_every_metric_that_the_manual_mentions_exists() -> None:
     metric = re.compile(r"`(strandline_\w+)`")
-    packages = {"strandline_broker", "strandline_operator", "strandline_tiered"}
+    packages = {"strandline_broker", "strandline_cli", "strandline_operator", "strandline_tiered"}
     mentioned = {
         name for page in ROOT.glob("docs/**/*.md") for name in metric.findall(page.read_text("utf-8"))
     }

@@ -1,0 +1,4 @@
+"""The `strandline` command. It assembles the program, so it may import every other package.
+
+Imports point downwards: `main -> commands -> dev -> console, restore -> client -> store -> output`.
+"""

@@ -1,0 +1,1 @@
+"""Access to any cluster as a Kafka client, shared by the commands and the console."""

@@ -1,0 +1,173 @@
+"""Queries and changes ACLs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import TYPE_CHECKING
+
+import click
+
+from strandline_broker.security import acl
+from strandline_cli.client import denials
+from strandline_cli.client.admin.python_client import PythonAdmin, error_of
+from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, result_of
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Acl:
+    """An ACL, with the names that Kafka's tools use: `Topic`, `Prefixed`, `DescribeConfigs`, `Allow`."""
+
+    principal: str
+    resource_type: str
+    resource_name: str
+    pattern_type: str
+    operation: str
+    permission: str
+    host: str
+
+    def applies_to(self, resource_type: str, name: str) -> bool:
+        """Return whether the ACL's pattern matches a resource."""
+        if resource_type != self.resource_type:
+            return False
+        if self.pattern_type == "Prefixed":
+            return name.startswith(self.resource_name)
+        return self.resource_name in (name, "*")
+
+    def affects(self, operation: str) -> bool:
+        """Return whether the ACL allows or denies an operation. Only Allow rules imply other operations."""
+        implying = (
+            acl.IMPLIED_BY.get(acl.Operation.parse(operation), ()) if self.permission == "Allow" else ()
+        )
+        return self.operation in (operation, "All", *(other.text for other in implying))
+
+
+def list_acls(admin: AdminClient) -> list[Acl]:
+    """Return all ACLs, sorted by principal. This needs the permission Describe on the cluster.
+
+    The list is also empty if the cluster has no authorizer.
+    """
+    from confluent_kafka.admin import (  # type: ignore[attr-defined]
+        AclBindingFilter,
+        AclOperation,
+        AclPermissionType,
+        ResourcePatternType,
+        ResourceType,
+    )
+
+    everything = AclBindingFilter(
+        ResourceType.ANY,
+        None,  # type: ignore[arg-type]
+        ResourcePatternType.ANY,
+        None,  # type: ignore[arg-type]
+        None,  # type: ignore[arg-type]
+        AclOperation.ANY,
+        AclPermissionType.ANY,
+    )
+    found = result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
+    # librdkafka turns an error response into an empty list.
+    if not found:
+        cluster = result_of(
+            admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
+        )
+        if AclOperation.DESCRIBE not in (cluster.authorized_operations or ()):
+            raise click.ClickException(str(denials.advice("CLUSTER_AUTHORIZATION_FAILED")))
+    return sorted(
+        Acl(
+            entry.principal,
+            # librdkafka calls the cluster resource BROKER.
+            "Cluster" if entry.restype is ResourceType.BROKER else _name(entry.restype),
+            entry.name,
+            _name(entry.resource_pattern_type),
+            _name(entry.operation),
+            _name(entry.permission_type),
+            entry.host,
+        )
+        for entry in found
+    )
+
+
+def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
+    """Create ACLs, and return the reason for each one that the cluster rejected."""
+    from confluent_kafka.admin import (  # type: ignore[attr-defined]
+        AclBinding,
+        AclOperation,
+        AclPermissionType,
+        ResourcePatternType,
+        ResourceType,
+    )
+
+    unknown = [rule.operation for rule in acls if _constant(rule.operation) not in AclOperation.__members__]
+    if unknown:
+        raise click.ClickException(f"librdkafka cannot create an ACL for the operation {unknown[0]}")
+    bindings = {
+        rule: AclBinding(
+            ResourceType["BROKER" if rule.resource_type == "Cluster" else _constant(rule.resource_type)],
+            rule.resource_name,
+            ResourcePatternType[_constant(rule.pattern_type)],
+            rule.principal,
+            rule.host,
+            AclOperation[_constant(rule.operation)],
+            AclPermissionType[_constant(rule.permission)],
+        )
+        for rule in acls
+    }
+    try:
+        futures = admin.create_acls(list(bindings.values()), request_timeout=TIMEOUT_S)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from None
+    failures = {}
+    for rule, binding in bindings.items():
+        try:
+            result_of(futures[binding])
+        except NoResponseError:
+            raise
+        except click.ClickException as error:
+            failures[rule] = error.message
+    return failures
+
+
+def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
+    """Delete exactly these ACLs, and return the reason for each one that remains.
+
+    librdkafka's Python binding drops the error of a matching ACL, so it would report such an ACL as deleted.
+    """
+    from kafka.protocol.admin import DeleteAclsRequest
+
+    failures = {
+        rule: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
+        for rule in acls
+        if "Unknown" in (rule.resource_type, rule.operation)
+    }
+    known = [rule for rule in acls if rule not in failures]
+    filters = [
+        DeleteAclsRequest.DeleteAclsFilter(
+            resource_type_filter=int(acl.ResourceType.parse(rule.resource_type)),
+            resource_name_filter=rule.resource_name,
+            pattern_type_filter=int(acl.PatternType.parse(rule.pattern_type)),
+            principal_filter=rule.principal,
+            host_filter=rule.host,
+            operation=int(acl.Operation.parse(rule.operation)),
+            permission_type=int(acl.Permission.parse(rule.permission)),
+        )
+        for rule in known
+    ]
+    results = admin.send(DeleteAclsRequest(filters=filters)).filter_results
+    for rule, result in zip(known, results, strict=True):
+        for part in (result, *result.matching_acls):
+            if part.error_code:
+                failures[rule] = error_of(part.error_code, part.error_message).message
+    return failures
+
+
+def _constant(name: str) -> str:
+    return re.sub(r"\B([A-Z])", r"_\1", name).upper()
+
+
+def _name(value: Enum) -> str:
+    return value.name.title().replace("_", "")

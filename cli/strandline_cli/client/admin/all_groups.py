@@ -1,0 +1,158 @@
+"""One interface to groups of all types. librdkafka serves consumer groups, and kafka-python serves share groups."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING
+
+import click
+
+from strandline_cli.client.admin import groups, share_groups
+from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
+from strandline_cli.client.admin.python_client import BrokerError, LazyAdmin, UnsupportedSettingError
+from strandline_cli.client.connection import Target
+from strandline_cli.client.counting import lags
+from strandline_cli.client.positions import Partition
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+
+class AllGroups:
+    """The groups of a cluster. All methods raise ClickException."""
+
+    def __init__(self, target: Target, admin: AdminClient, python: LazyAdmin) -> None:
+        self._target = target
+        self._admin = admin
+        self._python = python
+
+    def list_all(self) -> tuple[dict[str, GroupListing], list[str]]:
+        """Return the groups of all types by name, and the reasons why some may be missing."""
+        found, errors = groups.list_groups(self._admin)
+        try:
+            with self._python.use() as python:
+                others, other_errors = groups.list_other_groups(python)
+        except click.ClickException as error:
+            others, other_errors = {}, [error.message]
+        # A broker that failed one client has usually failed both.
+        errors = errors or [f"share groups are not listed: {text}" for text in other_errors]
+        # Brokers accept commits without a group id, as Kafka does, but librdkafka rejects every request about that group.
+        if found.pop("", None) is not None:
+            errors.append("the group with an empty name is not shown; give its consumers a group.id")
+        return others | found, errors
+
+    def list_consuming(self) -> tuple[dict[str, GroupListing], list[str]]:
+        """Like `list_all`, without the groups that have no offsets to show, such as Kafka Connect's."""
+        found, errors = self.list_all()
+        return {name: listing for name, listing in found.items() if listing.is_consuming}, errors
+
+    def describe(self, listings: Collection[GroupListing], *, skip_denied: bool) -> dict[str, Group]:
+        """Return listed groups by name. `skip_denied` omits those that the user may list but not describe."""
+        consumers = [listing.name for listing in listings if listing.type != SHARE]
+        found = groups.describe_groups(self._admin, consumers, skip_denied=skip_denied)
+        for name in (listing.name for listing in listings if listing.type == SHARE):
+            try:
+                with self._python.use() as python:
+                    group = share_groups.describe_group(python, name)
+            except BrokerError as error:
+                if not (skip_denied and error.name.endswith("_AUTHORIZATION_FAILED")):
+                    raise
+            else:
+                found[name] = group or Group(name, SHARE, groups.DEAD, None, "", [])
+        return found
+
+    def get(self, name: str) -> Group | None:
+        """Return a group, or None if it does not exist."""
+        group = groups.describe_groups(self._admin, [name])[name]
+        if group.members or group.state != groups.DEAD:
+            return group
+        try:
+            with self._python.use() as python:
+                return (
+                    share_groups.describe_group(python, name) if share_groups.is_supported(python) else None
+                )
+        except UnsupportedSettingError:
+            # Commands for consumer groups must work with every setting of librdkafka. A listing reports the reason.
+            return None
+
+    def find(self, name: str) -> Group:
+        """Return a group that must exist."""
+        group = self.get(name)
+        if group is None:
+            raise groups.no_group(name, self.list_consuming()[0])
+        return group
+
+    def offsets(self, group: Group) -> Mapping[Partition, int | None]:
+        """Return the committed offsets of a consumer group, or the start offsets of a share group, which may be unknown."""
+        if group.type != SHARE:
+            return groups.committed_offsets(self._admin, [group.name])[group.name]
+        with self._python.use() as python:
+            found = share_groups.start_offsets(python, group.name)
+        return {partition: offset.start for partition, offset in found.items()}
+
+    def set_offsets(self, group: Group, offsets: Offsets) -> None:
+        """Change the offsets of a group without members. This creates a group that does not exist."""
+        if group.type != SHARE:
+            groups.commit_offsets(self._admin, group.name, offsets)
+            return
+        with self._python.use() as python:
+            share_groups.alter_offsets(python, group.name, offsets)
+
+    def delete_offsets(self, group: Group, topic: str) -> None:
+        """Delete the offsets that a group without members has in a topic."""
+        partitions = [] if group.type == SHARE else [key for key in self.offsets(group) if key[0] == topic]
+        with self._python.use() as python:
+            if group.type == SHARE:
+                share_groups.delete_offsets(python, group.name, topic)
+            else:
+                groups.delete_offsets(python, group.name, partitions)
+
+    def topic_lags(
+        self, described: Mapping[str, Group], topics: Collection[str] | None = None
+    ) -> dict[str, dict[str, int | None]]:
+        """Return each group's lag in `topics`, or in all its topics. A lag is None if no partition has a known one."""
+        consumers = {name: group for name, group in described.items() if group.type != SHARE}
+        found = groups.topic_lags(self._target, self._admin, consumers, topics)
+        shared = [group for group in described.values() if group.type == SHARE]
+        for name, rows in self._share_lags(shared, topics).items():
+            found[name] = groups.sum_by_topic((row.topic, row.lag) for row in rows)
+        return found
+
+    def partition_lags(self, group: Group) -> list[PartitionLag]:
+        """Return a group's progress in each partition that has an offset or is assigned to a member."""
+        if group.type == SHARE:
+            return self._share_lags([group], None)[group.name]
+        return groups.partition_lags(self._target, self._admin, group)
+
+    def _share_lags(
+        self, shared: Iterable[Group], topics: Collection[str] | None
+    ) -> dict[str, list[PartitionLag]]:
+        progress = []
+        for group in shared:
+            with self._python.use() as python:
+                known = {} if group.state == groups.DEAD else share_groups.start_offsets(python, group.name)
+            offsets = (
+                dict.fromkeys(group.members_by_partition(), share_groups.ShareOffset(None, None)) | known
+            )
+            progress.append((group, {key: offsets[key] for key in offsets if not topics or key[0] in topics}))
+        ends = groups.end_offsets(
+            self._admin, {partition for _, offsets in progress for partition in offsets}
+        )
+        starts = {
+            (key, start)
+            for _, offsets in progress
+            for key, (start, _) in offsets.items()
+            if start is not None
+        }
+        records = lags(self._target, self._admin, starts, ends)
+        found: dict[str, list[PartitionLag]] = {}
+        for group, offsets in progress:
+            members, rows = group.members_by_partition(), found.setdefault(group.name, [])
+            for partition, (start, lag) in sorted(offsets.items()):
+                # The broker's lag includes markers and deleted records, and the count includes acknowledged ones.
+                counted = None if start is None else records.get((partition, start))
+                smaller = min((limit for limit in (lag, counted) if limit is not None), default=None)
+                rows.append(
+                    PartitionLag(*partition, start, ends.get(partition), smaller, members.get(partition, []))
+                )
+        return found

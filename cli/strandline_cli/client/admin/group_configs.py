@@ -1,0 +1,102 @@
+"""Queries and changes group configs. A cluster stores them by group id, whether or not the group exists."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from strandline_cli.client.config_options import incremental_changes
+from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+_DESCRIBE_TIMEOUT_S: Final = 5.0
+"""The configs only supplement a description, so they must not delay it for long."""
+_DENIED: Final = "they need the permission DescribeConfigs on the group"
+
+
+def describe_configs(
+    admin: AdminClient, names: Collection[str], *, check_permission: bool = True
+) -> tuple[dict[str, dict[str, str]], dict[str, str]]:
+    """Return the configs that each group sets, and the reason for each group whose configs cannot be read.
+
+    `check_permission` avoids a logged denial for a user without DescribeConfigs. The check needs Describe.
+    """
+    from confluent_kafka import KafkaError
+    from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
+
+    # The empty group id is valid for offsets, but it cannot have configs.
+    found: dict[str, dict[str, str]] = {name: {} for name in names if not name}
+    wanted = [name for name in names if name]
+    omitted = dict.fromkeys(_denied(admin, wanted) if check_permission else (), _DENIED)
+    resources = [ConfigResource(ConfigResource.Type.GROUP, name) for name in wanted if name not in omitted]
+    futures = admin.describe_configs(resources, request_timeout=_DESCRIBE_TIMEOUT_S) if resources else {}
+    for resource, future in futures.items():
+        # Kafka before 4.0 has no group configs, and rejects the resource type.
+        if is_error(future, KafkaError.INVALID_REQUEST, KafkaError._UNSUPPORTED_FEATURE):
+            found[resource.name] = {}
+        elif is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED):
+            omitted[resource.name] = _DENIED
+        else:
+            try:
+                entries = result_of(future)
+            except click.ClickException as error:
+                omitted[resource.name] = f"the request failed: {error.message}"
+                continue
+            found[resource.name] = {
+                key: entry.value
+                for key, entry in sorted(entries.items())
+                if entry.source == ConfigSource.GROUP_CONFIG.value
+            }
+    return found, omitted
+
+
+def _denied(admin: AdminClient, names: list[str]) -> list[str]:
+    """Return the groups on which the user is known to lack DescribeConfigs. The broker logs no denial for this check."""
+    if not names:
+        return []
+    futures = admin.describe_consumer_groups(
+        names, include_authorized_operations=True, request_timeout=_DESCRIBE_TIMEOUT_S
+    )
+    denied = []
+    for name, future in futures.items():
+        try:
+            allowed = {operation.name for operation in result_of(future).authorized_operations or ()}
+        except click.ClickException:
+            continue  # DescribeConfigs decides, and its error is reported.
+        # Older Kafka versions report only Read, Describe and Delete, even for a user who has all permissions.
+        if allowed and "DESCRIBE_CONFIGS" not in allowed and not {"READ", "DELETE"} <= allowed:
+            denied.append(name)
+    return denied
+
+
+def alter_configs(
+    admin: AdminClient, names: Collection[str], wanted: Mapping[str, str | None], *, validate_only: bool
+) -> dict[str, str]:
+    """Set configs, or remove those whose value is None. Returns the error of each group that was not changed.
+
+    Raises NoResponseError.
+    """
+    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
+
+    changes = incremental_changes(wanted)
+    resources = [
+        ConfigResource(ConfigResource.Type.GROUP, name, incremental_configs=changes) for name in names
+    ]
+    futures = admin.incremental_alter_configs(
+        resources, request_timeout=TIMEOUT_S, validate_only=validate_only
+    )
+    failures = {}
+    for resource, future in futures.items():
+        try:
+            result_of(future)
+        except NoResponseError:
+            raise
+        except click.ClickException as error:
+            is_unsupported = "resource type" in error.message.lower()
+            advice = "; group configs need Kafka 4.0 or later" if is_unsupported else ""
+            failures[resource.name] = error.message + advice
+    return failures

@@ -1,0 +1,288 @@
+"""The types that describe groups, and the requests for consumer groups: state, members, committed offsets and lag."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_cli.client.admin.python_client import PythonAdmin, error_of
+from strandline_cli.client.connection import TIMEOUT_S, Target, explain, is_error, result_of
+from strandline_cli.client.counting import lags
+from strandline_cli.client.positions import Partition, list_offsets
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+SHARE: Final = "share"
+DEAD: Final = "dead"
+"""The state of a group that does not exist."""
+_NO_OFFSET: Final = -1001
+_LIST_TIMEOUT_S: Final = 5.0
+Offsets = dict[Partition, int]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupListing:
+    """A group as ListGroups reports it.
+
+    `type` is `classic`, `consumer` or `unknown` for a consumer group, or else the protocol: `share`, `connect`.
+    """
+
+    name: str
+    type: str
+    state: str
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether this is a consumer group or a share group."""
+        return self.type in ("classic", "consumer", "unknown", SHARE)
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of a group, with the partitions that are assigned to it."""
+
+    member_id: str
+    client_id: str
+    host: str
+    instance_id: str | None
+    partitions: list[Partition]
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A group with its members."""
+
+    name: str
+    type: str
+    state: str
+    coordinator: int | None
+    assignor: str
+    members: list[Member]
+
+    def members_by_partition(self) -> dict[Partition, list[Member]]:
+        """Return the members of each assigned partition. Only in a share group can a partition have several."""
+        found: dict[Partition, list[Member]] = {}
+        for member in self.members:
+            for partition in member.partitions:
+                found.setdefault(partition, []).append(member)
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionLag:
+    """A group's progress in a partition. `end` and `lag` are None if it is offline or hidden from the user.
+
+    For a share group, `committed` is the start offset.
+    """
+
+    topic: str
+    partition: int
+    committed: int | None
+    end: int | None
+    lag: int | None
+    members: list[Member]
+
+
+def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
+    """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
+    listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
+    found = {
+        listing.group_id: GroupListing(listing.group_id, _type(listing), _state(listing))
+        for listing in listed.valid
+    }
+    return found, [explain(error) for error in listed.errors]
+
+
+def list_other_groups(admin: PythonAdmin) -> tuple[dict[str, GroupListing], list[str]]:
+    """Like `list_groups`, for the groups that librdkafka omits, such as share groups and Kafka Connect's."""
+    from kafka.protocol.admin import ListGroupsRequest
+
+    found, errors = {}, []
+    for broker_id in admin.broker_ids():
+        try:
+            response = admin.send_once(ListGroupsRequest(), broker_id, _LIST_TIMEOUT_S)
+            if response.error_code:
+                raise error_of(response.error_code, None)
+        except click.ClickException as error:
+            errors.append(f"broker {broker_id}: {error.message}")
+            continue
+        for group in response.groups:
+            if group.protocol_type not in ("", "consumer"):
+                state = re.sub(r"\B([A-Z])", r" \1", group.group_state or "unknown").lower()
+                found[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
+    return found, errors
+
+
+def describe_groups(
+    admin: AdminClient, names: Collection[str], *, skip_denied: bool = False
+) -> dict[str, Group]:
+    """Return groups by name. A group that does not exist has the state DEAD, and so has a share group.
+
+    A user with Describe on the cluster can list groups without permission to describe them. `skip_denied` omits those.
+    """
+    from confluent_kafka import KafkaError
+
+    futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S) if names else {}
+    return {
+        name: _group(result_of(future))
+        for name, future in futures.items()
+        if not (skip_denied and is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED))
+    }
+
+
+def no_group(name: str, known: Iterable[str]) -> click.ClickException:
+    """Return the error for a group that does not exist."""
+    from strandline_operator.validation.schema import did_you_mean
+
+    return click.ClickException(
+        f"there is no group {name}{did_you_mean(name, known)}; list them with: strandline groups"
+    )
+
+
+def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Offsets]:
+    """Return the committed offsets of each group. librdkafka accepts only one group per request."""
+    from confluent_kafka import ConsumerGroupTopicPartitions
+
+    futures = {
+        name: admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)])[name] for name in names
+    }
+    return {
+        name: {
+            (partition.topic, partition.partition): partition.offset
+            for partition in result_of(future).topic_partitions
+            if partition.offset != _NO_OFFSET
+        }
+        for name, future in futures.items()
+    }
+
+
+def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
+    """Commit offsets for a group without members."""
+    from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+
+    moved = [TopicPartition(*partition, offset) for partition, offset in offsets.items()]
+    futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(name, moved)])
+    for result in result_of(futures[name]).topic_partitions:
+        if result.error:
+            raise click.ClickException(f"{result.topic}-{result.partition}: {explain(result.error)}")
+
+
+def delete_offsets(admin: PythonAdmin, name: str, partitions: Iterable[Partition]) -> None:
+    """Delete a group's committed offsets in these partitions."""
+    from kafka import TopicPartition
+
+    wanted = [TopicPartition(*partition) for partition in partitions]
+    for (topic, number), error in admin.call(
+        lambda client: client.delete_group_offsets(name, wanted)
+    ).items():
+        if error.errno:
+            raise error_of(error.errno, None, f"{topic}-{number}")
+
+
+def topic_lags(
+    target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
+) -> dict[str, dict[str, int | None]]:
+    """Return each group's lag in `topics`, or in all its topics.
+
+    A topic's lag is the sum of the lags that `partition_lags` reports, or None if all its partitions are offline or hidden.
+    """
+    by_group = {
+        name: {
+            partition: offset
+            for partition, offset in _read_positions(groups[name], committed).items()
+            if topics is None or partition[0] in topics
+        }
+        for name, committed in committed_offsets(admin, groups).items()
+    }
+    positions = {position for offsets in by_group.values() for position in offsets.items()}
+    ends = end_offsets(admin, {partition for partition, _ in positions})
+    lag_by_position = lags(target, admin, positions, ends)
+    return {
+        name: sum_by_topic(
+            (partition[0], lag_by_position.get((partition, offset)))
+            for partition, offset in sorted(offsets.items())
+        )
+        for name, offsets in by_group.items()
+    }
+
+
+def sum_by_topic(partition_lags: Iterable[tuple[str, int | None]]) -> dict[str, int | None]:
+    """Sum pairs of topic and lag. A sum is None if all its lags are None."""
+    totals: dict[str, int | None] = {}
+    for topic, lag in partition_lags:
+        totals[topic] = totals.get(topic) if lag is None else (totals.get(topic) or 0) + lag
+    return totals
+
+
+def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
+    """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
+    committed = committed_offsets(admin, [group.name])[group.name]
+    readers = group.members_by_partition()
+    positions = _read_positions(group, committed)
+    ends = end_offsets(admin, positions)
+    lag_by_position = lags(target, admin, positions.items(), ends)
+    return [
+        PartitionLag(
+            *partition,
+            committed.get(partition),
+            ends.get(partition),
+            lag_by_position.get((partition, positions[partition])),
+            readers.get(partition, []),
+        )
+        for partition in sorted(positions)
+    ]
+
+
+def _read_positions(group: Group, committed: Offsets) -> Offsets:
+    """Return the offsets that lag is measured from.
+
+    An assigned partition without a committed offset counts from its beginning. Otherwise a consumer that is stuck on its
+    first record would have no lag.
+    """
+    return {partition: 0 for member in group.members for partition in member.partitions} | committed
+
+
+def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
+    """Return the end offsets of the partitions that have a leader and that the user may describe."""
+    # A list of all topics omits hidden topics without a denial. ListOffsets would wait for a missing leader.
+    topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}
+    online = [
+        (topic, number)
+        for topic, number in partitions
+        if topic in topics
+        and number in topics[topic].partitions
+        and topics[topic].partitions[number].leader >= 0
+    ]
+    return list_offsets(admin, online, "latest")
+
+
+def _group(found: Any) -> Group:
+    members = [
+        Member(
+            member.member_id,
+            member.client_id,
+            member.host,
+            member.group_instance_id,
+            sorted((part.topic, part.partition) for part in member.assignment.topic_partitions),
+        )
+        for member in found.members
+    ]
+    coordinator = found.coordinator.id if found.coordinator else None
+    return Group(found.group_id, _type(found), _state(found), coordinator, found.partition_assignor, members)
+
+
+def _state(group: Any) -> str:
+    # librdkafka has no names for Assigning and Reconciling, the two states in which a consumer group rebalances.
+    if group.state.name == "UNKNOWN" and _type(group) == "consumer":
+        return "reconciling"
+    return str(group.state.name).lower().replace("_", " ")
+
+
+def _type(group: Any) -> str:
+    # The attribute is missing if the broker does not report types.
+    return str(group.type.name).lower() if getattr(group, "type", None) else "unknown"

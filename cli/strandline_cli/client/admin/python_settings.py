@@ -1,0 +1,161 @@
+"""Translates librdkafka's connection settings for kafka-python, so that both clients take the same `--properties`.
+
+A setting that restricts which brokers the client trusts is applied or rejected, never skipped.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import secrets
+import ssl
+import tempfile
+import urllib.request
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote_plus, unquote, urlencode, urlsplit
+
+import click
+
+from strandline_cli.client.connection import TIMEOUT_S
+
+_UNSUPPORTED: Final = ("ssl.curves.list", "ssl.sigalgs.list", "ssl.engine.location", "ssl.providers")
+_OAUTH: Final = "sasl.oauthbearer."
+_MAX_TOKEN_BYTES: Final = 1 << 20
+
+
+def translate(settings: Mapping[str, str]) -> dict[str, Any]:
+    """Return kafka-python's keyword arguments for these settings. Raises ClickException."""
+    protocol = settings.get("security.protocol", "PLAINTEXT").upper()
+    config: dict[str, Any] = {
+        "client_id": settings.get("client.id", "strandline"),
+        "security_protocol": protocol,
+    }
+    try:
+        if protocol.endswith("SSL"):
+            config["ssl_context"] = _tls_context(settings)
+        if protocol.startswith("SASL"):
+            config |= _sasl(settings)
+    except (OSError, ValueError) as error:
+        raise click.ClickException(f"{error}; see --property and --properties") from None
+    return config
+
+
+def _trusting(location: str | None, pem: str | None) -> ssl.SSLContext:
+    """Return a context that trusts these CAs, or the system's. Intermediate CAs are trust anchors, as in Java."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if pem:
+        context.load_verify_locations(cadata=pem)
+    elif not location or location == "probe":
+        context.load_default_certs()
+    elif Path(location).is_dir():
+        context.load_verify_locations(capath=location)
+    else:
+        context.load_verify_locations(cafile=location)
+    return context
+
+
+def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
+    for name in _UNSUPPORTED:
+        if settings.get(name):
+            raise ValueError(f"this command cannot apply the security setting {name}")
+    context = _trusting(settings.get("ssl.ca.location"), settings.get("ssl.ca.pem"))
+    if settings.get("ssl.endpoint.identification.algorithm") == "none":
+        context.check_hostname = False
+    if settings.get("enable.ssl.certificate.verification", "").lower() in ("false", "f", "0"):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if revoked := settings.get("ssl.crl.location"):
+        context.load_verify_locations(cafile=revoked)
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+    # `client_settings` expresses "TLS 1.3 only" as the cipher list PSK.
+    if (ciphers := settings.get("ssl.cipher.suites")) == "PSK":
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    elif ciphers:
+        context.set_ciphers(ciphers)
+    chain, key = _pem(settings, "ssl.certificate"), _pem(settings, "ssl.key")
+    if chain and key:
+        _load_certificate(context, chain, key, settings.get("ssl.key.password"))
+    return context
+
+
+def _pem(settings: Mapping[str, str], name: str) -> bytes:
+    location = settings.get(f"{name}.location")
+    return settings.get(f"{name}.pem", "").encode() or (Path(location).read_bytes() if location else b"")
+
+
+def _load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password: str | None) -> None:
+    """Load a client certificate. Python reads keys only from files, so the key is encrypted with a one-time password."""
+    from cryptography.hazmat.primitives import serialization
+
+    secret = secrets.token_hex(32).encode()
+    own = password.encode() if password and b"ENCRYPTED" in key else None
+    encrypted = serialization.load_pem_private_key(key, own).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(secret),
+    )
+    certificates = re.findall(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", chain, re.DOTALL)
+    with tempfile.NamedTemporaryFile(prefix="strandline-client-") as file:
+        file.write(b"\n".join([*certificates, encrypted]))
+        file.flush()
+        context.load_cert_chain(file.name, password=secret)
+
+
+def _sasl(settings: Mapping[str, str]) -> dict[str, Any]:
+    mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms", "GSSAPI")).upper()
+    if mechanism == "OAUTHBEARER":
+        return {"sasl_mechanism": mechanism, "sasl_oauth_token_provider": _token_provider(settings)}
+    if mechanism == "GSSAPI":
+        raise ValueError("this command does not support Kerberos; use SCRAM, PLAIN, OAuth or a certificate")
+    return {
+        "sasl_mechanism": mechanism,
+        "sasl_plain_username": settings.get("sasl.username"),
+        "sasl_plain_password": settings.get("sasl.password"),
+    }
+
+
+def _token_provider(settings: Mapping[str, str]) -> object:
+    from kafka.net.sasl.oauth import AbstractTokenProvider
+
+    # A command is short, so one token serves all its connections.
+    token = _token(settings)
+    extensions = dict(re.findall(r"([^,=]+)=([^,]*)", settings.get(f"{_OAUTH}extensions", "")))
+
+    class Provider(AbstractTokenProvider):  # type: ignore[misc]
+        def token(self) -> str:
+            return token
+
+        def extensions(self) -> dict[str, str]:
+            return extensions
+
+    return Provider()
+
+
+def _token(settings: Mapping[str, str]) -> str:
+    """Read the token from a file, or request it with client credentials or an assertion (RFC 6749, RFC 7523)."""
+    oauth = {name.removeprefix(_OAUTH): value for name, value in settings.items() if name.startswith(_OAUTH)}
+    url = oauth.get("token.endpoint.url", "")
+    if url.startswith("file:"):
+        return Path(unquote(urlsplit(url).path)).read_text(encoding="utf-8").strip()
+    if urlsplit(url).scheme not in ("http", "https"):
+        raise ValueError(f"{_OAUTH}token.endpoint.url must be a file:, http: or https: URL")
+    form = {"grant_type": oauth.get("grant.type", "client_credentials")}
+    if "scope" in oauth:
+        form["scope"] = oauth["scope"]
+    if "assertion.file" in oauth:
+        form["assertion"] = Path(oauth["assertion.file"]).read_text(encoding="utf-8").strip()
+    elif form["grant_type"] != "client_credentials":
+        raise ValueError(f"this command cannot sign an assertion; set {_OAUTH}assertion.file")
+    request = urllib.request.Request(url, urlencode(form).encode())  # noqa: S310 - the scheme is checked above
+    if "client.secret" in oauth:
+        pair = f"{quote_plus(oauth.get('client.id', ''))}:{quote_plus(oauth['client.secret'])}"
+        request.add_unredirected_header("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}")
+    context = _trusting(settings.get("https.ca.location"), settings.get("https.ca.pem"))
+    with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310
+        found = json.loads(response.read(_MAX_TOKEN_BYTES))
+    if not isinstance(found, dict) or not isinstance(found.get("access_token"), str):
+        raise ValueError(f"the response of {_OAUTH}token.endpoint.url has no access_token")
+    return str(found["access_token"])

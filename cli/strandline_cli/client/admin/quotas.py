@@ -1,0 +1,60 @@
+"""Queries and changes client quotas (KIP-546)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from strandline_cli.client.admin.python_client import PythonAdmin, check
+
+Entity = Mapping[str, str | None]
+"""Names by entity type (`user`, `client-id`, `ip`). None stands for the type's default."""
+
+
+@dataclass(frozen=True, slots=True)
+class Quota:
+    """The limits of one entity, by Kafka's names."""
+
+    entity: Entity
+    limits: Mapping[str, float]
+
+
+def list_quotas(admin: PythonAdmin, entity: Entity, *, exact: bool = False) -> list[Quota]:
+    """Return the quotas whose entity includes `entity`, or with `exact` equals it."""
+    from kafka.protocol.admin import DescribeClientQuotasRequest as Request
+
+    components = [
+        # Match type 0 selects a name, and 1 selects the default.
+        Request.ComponentData(entity_type=kind, match_type=int(name is None), match=name)
+        for kind, name in entity.items()
+    ]
+    response = admin.send(Request(components=components, strict=exact))
+    check(response)
+    found = [
+        Quota(
+            dict(
+                sorted(
+                    ((component.entity_type, component.entity_name) for component in entry.entity),
+                    reverse=True,
+                )
+            ),
+            dict(sorted((limit.key, limit.value) for limit in entry.values)),
+        )
+        for entry in response.entries or ()
+    ]
+    return sorted(found, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
+
+
+def alter_quota(admin: PythonAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
+    """Set limits of an entity. None removes a limit."""
+    from kafka.protocol.admin import AlterClientQuotasRequest as Request
+
+    entry = Request.EntryData
+    names = [entry.EntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
+    changes = [
+        entry.OpData(key=key, value=value or 0.0, remove=value is None) for key, value in limits.items()
+    ]
+    for result in admin.send(
+        Request(entries=[entry(entity=names, ops=changes)], validate_only=False)
+    ).entries:
+        check(result)

@@ -1,0 +1,117 @@
+"""Queries and changes share groups (KIP-932). librdkafka's admin client neither lists nor describes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
+from strandline_cli.client.admin.kio_request import KioRequest
+from strandline_cli.client.admin.python_client import PythonAdmin, check, error_of
+from strandline_cli.client.positions import Partition
+
+# Version 0 of ShareGroupDescribe belongs to the early access of Kafka 4.0.
+_VERSIONS: Final = {
+    ApiKey.SHARE_GROUP_DESCRIBE: range(1, 2),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: range(1),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: range(1),
+}
+
+
+class ShareOffset(NamedTuple):
+    """A share group's progress in a partition. `start` is None until the group has used the partition.
+
+    `lag` is None if the broker cannot compute it, as before Kafka 4.2.
+    """
+
+    start: int | None
+    lag: int | None
+
+
+def is_supported(admin: PythonAdmin) -> bool:
+    """Return whether the brokers implement share groups. The cluster may still have them disabled."""
+    return admin.max_version(ApiKey.SHARE_GROUP_DESCRIBE) >= _VERSIONS[ApiKey.SHARE_GROUP_DESCRIBE].start
+
+
+def describe_group(admin: PythonAdmin, name: str) -> Group | None:
+    """Return a share group, or None if there is no share group of this name."""
+    coordinator, found = _send(admin, name, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [name]}, _only_group)
+    # UNSUPPORTED_VERSION means that the cluster has share groups disabled.
+    if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+        return None
+    check(found)
+    members = [
+        Member(
+            member.member_id,
+            member.client_id,
+            member.client_host,
+            None,
+            sorted(
+                (topic.topic_name, number)
+                for topic in member.assignment.topic_partitions
+                for number in topic.partitions
+            ),
+        )
+        for member in found.members
+    ]
+    return Group(name, SHARE, found.group_state.lower(), coordinator, found.assignor_name, members)
+
+
+def start_offsets(admin: PythonAdmin, name: str) -> dict[Partition, ShareOffset]:
+    """Return a group's progress in each of its partitions that the user may describe."""
+    body = {"groups": [{"group_id": name, "topics": None}]}
+    _, found = _send(admin, name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
+    check(found)
+    # A partition has an error while its leader or its share coordinator is unavailable.
+    return {
+        (topic.topic_name, row.partition_index): ShareOffset(None, None)
+        if row.error_code
+        else ShareOffset(_known(row.start_offset), _known(getattr(row, "lag", -1)))
+        for topic in found.topics
+        for row in topic.partitions
+    }
+
+
+def alter_offsets(admin: PythonAdmin, name: str, offsets: Offsets) -> None:
+    """Set a group's start offsets and discard its delivery state in these partitions. This may create the group."""
+    by_topic: dict[str, list[dict[str, int]]] = {}
+    for (topic, number), offset in offsets.items():
+        by_topic.setdefault(topic, []).append({"partition_index": number, "start_offset": offset})
+    topics = [{"topic_name": topic, "partitions": rows} for topic, rows in by_topic.items()]
+    _, response = _send(admin, name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": name, "topics": topics})
+    check(response)
+    for result in response.responses:
+        for row in result.partitions:
+            if row.error_code:
+                raise error_of(
+                    row.error_code, row.error_message, f"{result.topic_name}-{row.partition_index}"
+                )
+
+
+def delete_offsets(admin: PythonAdmin, name: str, topic: str) -> None:
+    """Delete a group's start offsets and delivery state in a topic."""
+    body = {"group_id": name, "topics": [{"topic_name": topic}]}
+    _, response = _send(admin, name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body)
+    for result in (response, *response.responses):
+        check(result)
+
+
+def _send(
+    admin: PythonAdmin,
+    name: str,
+    key: ApiKey,
+    body: Mapping[str, Any],
+    select: Callable[[Any], Any] = lambda response: response,
+) -> tuple[int, Any]:
+    return admin.send_to_coordinator(name, lambda: KioRequest(key, _VERSIONS[key], body), select)
+
+
+def _only_group(response: Any) -> Any:
+    return response.groups[0]
+
+
+def _known(value: int) -> int | None:
+    return value if value >= 0 else None

@@ -1,0 +1,88 @@
+"""The options `--config` and `--unset`, which change the configs of topics and groups."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from strandline_cli.client.connection import Option
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import ConfigEntry  # type: ignore[attr-defined]
+
+Command = Callable[..., Any]
+
+
+def config_option(help_text: str) -> Callable[[Command], Command]:
+    """Add `--config KEY=VALUE`, and pass its values as `assignments`."""
+    return click.option(
+        "-c",
+        "--config",
+        "assignments",
+        cls=Option,
+        aliases=("--set",),
+        multiple=True,
+        metavar="KEY=VALUE",
+        help=f"{help_text} Repeatable.",
+    )
+
+
+def unset_option(command: Command) -> Command:
+    """Add `--unset KEY`."""
+    return click.option(
+        "--unset",
+        cls=Option,
+        aliases=("--delete-config",),
+        multiple=True,
+        metavar="KEY",
+        help="Setting to reset to its default. Repeatable.",
+    )(command)
+
+
+def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
+    """Return the values of `--config` by key. Raises UsageError."""
+    config = {}
+    for assignment in assignments:
+        key, equals, value = assignment.partition("=")
+        if not equals:
+            raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
+        config[_config_name(key)] = _in_base_unit(key.strip(), value.strip())
+    return config
+
+
+def parse_changes(assignments: Sequence[str], unset: Sequence[str]) -> dict[str, str | None]:
+    """Return the values of `--config` by key, and None for each key of `--unset`. Raises UsageError."""
+    return {**parse_assignments(assignments), **dict.fromkeys(map(_config_name, unset))}
+
+
+def _config_name(text: str) -> str:
+    if not text.strip():
+        raise click.UsageError("the name of a config must not be empty")
+    return text.strip()
+
+
+def incremental_changes(wanted: Mapping[str, str | None]) -> list[ConfigEntry]:
+    """Return the entries for IncrementalAlterConfigs. None resets a config to its default."""
+    from confluent_kafka.admin import AlterConfigOpType, ConfigEntry  # type: ignore[attr-defined]
+
+    kinds = (AlterConfigOpType.SET, AlterConfigOpType.DELETE)
+    return [
+        ConfigEntry(key, value, incremental_operation=kinds[value is None]) for key, value in wanted.items()
+    ]
+
+
+def _in_base_unit(key: str, text: str) -> str:
+    """Convert a value such as `7 days` or `1GiB` to the number that every cluster accepts. Other text is unchanged."""
+    from strandline_broker.cluster.topic_config import Unit, parse_whole_number
+
+    unit = Unit.of(key)
+    short = re.sub(
+        r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
+    )
+    try:
+        return text if unit is Unit.NOTHING else str(parse_whole_number(short, unit))
+    except ValueError:
+        return text  # The broker's error names the valid forms.

@@ -1,0 +1,300 @@
+"""Translates the settings of `--properties` and `--property` for librdkafka. They may have Java's names or librdkafka's.
+
+A properties file is often shared with other programs, so a setting that librdkafka rejects is skipped. A security
+setting is skipped only if it cannot affect which brokers the client trusts or how it authenticates.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+from urllib.parse import unquote, urlsplit
+
+import click
+
+from strandline_cli.client.java_formats import parse_jaas, parse_properties
+
+T = TypeVar("T")
+
+_MAX_FILE_BYTES: Final = 4 << 20
+_TOKEN_REREAD_S: Final = 60
+_TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105 - the name of a setting
+# Java's `String.trim`, which Kafka applies to every value.
+_TRIMMED: Final = "".join(map(chr, range(0x21)))
+SECURITY: Final = ("ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl.")
+# Other users of a machine can see the arguments of its processes.
+_SECRET: Final = re.compile(r"password|secret|jaas|token|\.pem$|ssl\.(keystore\.)?key$")
+_SKIPPED: Final = re.compile(
+    r"""
+    # Java's choice of implementation, and its timing.
+      ssl\.(provider | secure\.random\.implementation | (key|trust)manager\.algorithm | (key|trust)store\.type)
+    | security\.providers | sasl\.login\.(refresh|retry|connect|read)\..* | sasl\.kerberos\.ticket\.renew\..*
+    | sasl\.oauthbearer\.(header\.urlencode | (sub|scope)\.claim\.name)
+    # Settings of brokers.
+    | ssl\.(client\.auth | principal\.mapping\.rules) | security\.inter\.broker\.protocol
+    | sasl\.(enabled\.mechanisms | mechanism\.(inter\.broker|controller)\.protocol | server\..*)
+    | sasl\.oauthbearer\.(jwks\..* | expected\..* | clock\.skew\.seconds)
+    # The commands do not use transactions, and the Python binding expects objects for the other names.
+    | transactional\.id | logger | on_delivery | \w+_cb | default\.topic\.config
+    """,
+    re.VERBOSE,
+)
+_TOOL_OPTIONS: Final = {
+    "parse.key": "--key-separator",
+    "key.separator": "--key-separator",
+    "print.key": "--show key",
+    "print.headers": "--show headers",
+    "print.offset": "--show offset",
+    "print.partition": "--show partition",
+    "print.timestamp": "--show time",
+}
+_ASSIGNORS: Final = {
+    "RangeAssignor": "range",
+    "RoundRobinAssignor": "roundrobin",
+    "CooperativeStickyAssignor": "cooperative-sticky",
+}
+
+
+class Settings(NamedTuple):
+    """Settings in librdkafka's names. Those in `optional` are skipped if librdkafka rejects them."""
+
+    values: dict[str, str]
+    optional: frozenset[str] = frozenset()
+
+
+def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
+    """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises ClickException."""
+    typed = _assigned(assignments)
+    try:
+        stored = _read(path) if path is not None else {}
+    except ValueError as error:
+        raise click.ClickException(f"{path}: {error}") from None
+    values = {name: value for name, value in stored.items() if name and not _SKIPPED.fullmatch(name)}
+    values |= {name: value for name, value in typed.items() if not name.endswith("store.type")}
+    try:
+        _translate(values)
+    except ValueError as error:
+        raise click.ClickException(f"{path or '--property'}: {error}") from None
+    return Settings(
+        values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(SECURITY))
+    )
+
+
+def _assigned(assignments: Iterable[str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for assignment in assignments:
+        name, equals, value = (part.strip() for part in assignment.partition("="))
+        if not equals or not name:
+            raise click.UsageError(f"--property {name}: expected KEY=VALUE")
+        if _SECRET.search(name):
+            raise click.UsageError(
+                f"--property {name}: other users of this machine could read it; put it in a file and pass that "
+                "with --properties FILE"
+            )
+        if name in _TOOL_OPTIONS:
+            raise click.ClickException(
+                f"--property: {name} is a setting of Java's tools; use {_TOOL_OPTIONS[name]}"
+            )
+        found[name] = value
+    return found
+
+
+def _file_bytes(path: Path) -> bytes:
+    """Return the content of a file. Raises ValueError."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(_MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise ValueError(error.strerror) from None
+    if len(data) > _MAX_FILE_BYTES:
+        raise ValueError(f"is larger than {_MAX_FILE_BYTES >> 20} MiB")
+    return data
+
+
+def _read(path: Path) -> dict[str, str]:
+    from strandline_broker.yaml_text import TextError, decode
+
+    data = _file_bytes(path)
+    try:
+        text = decode(data)
+    except TextError:
+        # Java's own encoding. Text in it is almost never valid UTF-8 by accident.
+        text = data.removeprefix(b"\xef\xbb\xbf").decode("latin-1")
+    if "\0" in text:
+        raise ValueError("is not a text file")
+    return {name: value.strip(_TRIMMED) for name, value in parse_properties(text).items()}
+
+
+def _translate(values: dict[str, str]) -> None:
+    """Replace Java's settings with librdkafka's. Raises ValueError for an unsupported security setting."""
+    protocol = values.get("security.protocol", "PLAINTEXT").upper()
+    for name, value in list(values.items()):
+        layer = name.partition(".")[0].upper()
+        if layer in ("SSL", "SASL") and layer not in protocol:
+            del values[name]  # Java ignores these, too
+        elif "config.providers" in values and name.startswith(SECURITY) and re.search(r"\$\{\w+:.*}", value):
+            raise ValueError(f"{name} refers to a config provider, which needs Java; write the value itself")
+    _translate_sasl(values)
+    _translate_tls(values)
+    _translate_stores(values)
+    if "Assignor" in values.get("partition.assignment.strategy", ""):
+        classes = re.findall(r"\w+Assignor", values["partition.assignment.strategy"])
+        known = [_ASSIGNORS[name] for name in classes if name in _ASSIGNORS]
+        # librdkafka cannot mix cooperative and eager assignors, and Java uses the eager protocol for such a mix.
+        eager = [name for name in known if name != "cooperative-sticky"]
+        values["partition.assignment.strategy"] = ",".join(eager or known or classes)
+
+
+def _translate_sasl(values: dict[str, str]) -> None:
+    try:
+        module, options = parse_jaas(values.pop("sasl.jaas.config", ""))
+    except ValueError as error:
+        raise ValueError(f"sasl.jaas.config {error}") from None
+    handler = values.pop("sasl.login.callback.handler.class", "")
+    if handler and not re.fullmatch(r"org\.apache\.kafka\..*\.OAuthBearerLoginCallbackHandler", handler):
+        raise ValueError(
+            f"sasl.login.callback.handler.class: {handler} needs Java; use SCRAM, PLAIN or OAuth"
+        )
+    if options.get("tokenauth", "").lower() == "true":
+        raise ValueError("sasl.jaas.config: delegation tokens are not supported; use a user's password")
+    if module.endswith("OAuthBearerLoginModule"):
+        _translate_oauth(values, options)
+    elif options.keys() >= {"username", "password"} or not module:
+        for name in options.keys() & {"username", "password"}:
+            values.setdefault(f"sasl.{name}", options[name])
+    elif "sasl.password" not in values:
+        raise ValueError(
+            "sasl.jaas.config: only login modules with username and password, or for OAuth, are supported"
+        )
+
+
+def _translate_oauth(values: dict[str, str], options: Mapping[str, str]) -> None:
+    if _TOKEN_URL not in values:
+        raise ValueError(f"sasl.jaas.config: OAuth needs {_TOKEN_URL}")
+    if not values[_TOKEN_URL].startswith("file:"):
+        values.setdefault("sasl.oauthbearer.method", "oidc")
+    for option, name in (("clientId", "client.id"), ("clientSecret", "client.secret"), ("scope", "scope")):
+        newer = values.pop(f"sasl.oauthbearer.client.credentials.{name}", None)
+        if value := newer or options.get(option):
+            values.setdefault(f"sasl.oauthbearer.{name}", value)
+    extensions = [f"{name[10:]}={value}" for name, value in options.items() if name.startswith("extension_")]
+    if extensions:
+        values.setdefault("sasl.oauthbearer.extensions", ",".join(extensions))
+
+
+def _translate_tls(values: dict[str, str]) -> None:
+    identification = "ssl.endpoint.identification.algorithm"
+    if identification in values:
+        values[identification] = values[identification].lower() or "none"
+    if values.get("ssl.cipher.suites", "").startswith(("TLS_", "SSL_")):
+        raise ValueError(
+            "ssl.cipher.suites: Java's names are not supported; use OpenSSL's, or remove the setting"
+        )
+    values.pop("ssl.protocol", None)  # In Java, this only selects the newest version to offer.
+    versions = set(re.findall(r"[^\s,]+", values.pop("ssl.enabled.protocols", "")))
+    if versions and "TLSv1.2" not in versions:
+        if "TLSv1.3" not in versions:
+            raise ValueError("ssl.enabled.protocols: only TLSv1.2 and TLSv1.3 are supported")
+        # librdkafka has no setting for the TLS version. The cipher list applies only up to TLS 1.2, and PSK ciphers need a
+        # pre-shared key that is never set, so only TLS 1.3 can succeed.
+        values["ssl.cipher.suites"] = "PSK"
+
+
+def _translate_stores(values: dict[str, str]) -> None:
+    if not any(name.startswith(("ssl.truststore.", "ssl.keystore.")) for name in values):
+        return
+    from strandline_cli.client import keystores
+
+    password = values.pop("ssl.truststore.password", None)
+    trusted = _store(
+        values, "truststore", ["certificates"], lambda data: keystores.read_truststore(data, password)
+    )
+    if trusted is not None and "ssl.ca.location" not in values:
+        values.setdefault("ssl.ca.pem", trusted)
+    passwords = values.pop("ssl.keystore.password", None), values.get("ssl.key.password")
+    own = _store(
+        values,
+        "keystore",
+        ["key", "certificate.chain"],
+        lambda data: keystores.read_keystore(data, *passwords),
+    )
+    if own is not None:
+        values["ssl.certificate.pem"], values["ssl.key.pem"] = own
+        values.pop("ssl.key.password", None)
+
+
+def _store(values: dict[str, str], kind: str, inline: list[str], read: Callable[[bytes], T]) -> T | None:
+    """Remove the settings of a store, which is a file or `inline` PEM text, and return what `read` finds in it."""
+    location = values.pop(f"ssl.{kind}.location", "")
+    text = "".join(values.pop(f"ssl.{kind}.{name}", "") for name in inline)
+    if not (location or text):
+        return None
+    try:
+        return read(text.encode() or _file_bytes(Path(location)))
+    except ValueError as error:
+        source = f"ssl.{kind}.{inline[0]}" if text else f"ssl.{kind}.location {location}"
+        raise ValueError(f"{source}: {error}") from None
+
+
+def create_client(
+    kind: Callable[[dict[str, Any]], T], config: Mapping[str, Any], optional: frozenset[str]
+) -> T:
+    """Create a librdkafka client, without the `optional` settings that it rejects. Raises ClickException."""
+    from confluent_kafka import KafkaException
+
+    with _resources(dict(config)) as remaining:
+        while True:
+            try:
+                return kind(dict(remaining))
+            except KafkaException as error:
+                reason = error.args[0].str().strip()
+            names = re.findall(r'["`]([^"`]+)["`]', reason)
+            is_unknown = reason.startswith("No such configuration property")
+            if is_unknown:
+                names = [name for name in remaining if f'"{name}"' in reason]
+            skipped = next((name for name in names if name in optional and name in remaining), None)
+            if skipped is None:
+                if is_unknown and names and names[0].startswith(SECURITY):
+                    reason = f"the security setting {names[0]} is not supported, so it cannot be applied"
+                raise click.ClickException(f"{reason}; see --property and --properties")
+            del remaining[skipped]
+            if not is_unknown:
+                click.echo(f"warning: {skipped} of --properties is ignored: {reason}", err=True)
+
+
+@contextlib.contextmanager
+def _resources(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield `config` with a callback for a token file, and with a CA file in which intermediate CAs are trust anchors."""
+    if config.get(_TOKEN_URL, "").startswith("file:") and "sasl.oauthbearer.method" not in config:
+        token_file = Path(unquote(urlsplit(config.pop(_TOKEN_URL)).path))
+        extensions = dict(re.findall(r"([^,=]+)=([^,]*)", config.pop("sasl.oauthbearer.extensions", "")))
+        _token(token_file)  # reports a missing file now, instead of as a timeout
+        config["oauth_cb"] = lambda _: (_token(token_file), time.time() + _TOKEN_REREAD_S, "", extensions)
+    authorities, location = config.get("ssl.ca.pem", ""), Path(config.get("ssl.ca.location", ""))
+    if not authorities and not location.is_file():
+        yield config
+        return
+    from strandline_cli.client.keystores import as_trust_anchors
+
+    try:
+        anchors = as_trust_anchors(authorities or _file_bytes(location).decode("latin-1"))
+    except ValueError as error:
+        raise click.ClickException(f"cannot read the CA certificates of ssl.ca.*: {error}") from None
+    config.pop("ssl.ca.pem", None)
+    # librdkafka reads trust settings only from a file, and only while it creates the client.
+    with tempfile.NamedTemporaryFile(prefix="strandline-ca-") as file:
+        file.write(anchors.encode())
+        file.flush()
+        yield config | {"ssl.ca.location": file.name}
+
+
+def _token(path: Path) -> str:
+    try:
+        return _file_bytes(path).decode().strip()
+    except ValueError as error:
+        raise click.ClickException(f"{_TOKEN_URL}: {path}: {error}") from None

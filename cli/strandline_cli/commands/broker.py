@@ -1,0 +1,55 @@
+"""`strandline broker`: runs one broker process, without importing the dependencies of other commands."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+
+import click
+
+from strandline_cli.dev import SUPERVISOR_VARIABLE
+
+_PR_SET_PDEATHSIG = 1
+
+
+@click.command()
+@click.option("--config", "file", type=click.Path(dir_okay=False), help="YAML file with `key: value` lines.")
+@click.option(
+    "--set",
+    "assignments",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Broker setting that overrides the file and the environment. Repeatable.",
+)
+def broker(file: str | None, assignments: tuple[str, ...]) -> None:
+    """Run one broker until SIGTERM. Every key can also come from the environment as STRANDLINE_<KEY>."""
+    from strandline_broker.config.broker import ConfigError, load
+
+    _exit_with_supervisor()
+    try:
+        config = load(file, assignments)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from error
+    except OSError as error:
+        raise click.ClickException(f"{file}: {error.strerror}") from error
+    from strandline_broker.run import run
+
+    code = run(config)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    # Everything is closed. Skip the interpreter's cleanup, which takes seconds with many partitions.
+    os._exit(code)
+
+
+def _exit_with_supervisor() -> None:
+    expected = os.environ.pop(SUPERVISOR_VARIABLE, None)
+    if expected is None:
+        return
+    import ctypes
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0) != 0:
+        raise click.ClickException(f"prctl: {os.strerror(ctypes.get_errno())}")
+    if os.getppid() != int(expected):
+        raise click.ClickException("the supervisor that started this broker has already exited")

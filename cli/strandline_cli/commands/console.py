@@ -1,0 +1,139 @@
+"""The options of `strandline console`, and its process from start to exit."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import sys
+from urllib.parse import urlsplit
+
+import click
+
+from strandline_broker.cluster.store import StoreError
+from strandline_cli.client.connection import Target, cluster_options
+from strandline_cli.console import address
+from strandline_cli.console.objects import StoreObjects
+from strandline_cli.console.queries import Queries
+from strandline_cli.console.server import ConsoleServer
+from strandline_cli.console.status import BrokerStatus
+from strandline_cli.store.layout import CLUSTER_NAME, DataDir
+
+
+def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
+    if value is None:
+        return None
+    try:
+        url = urlsplit(value.strip() if "://" in value else f"http://{value.strip()}")
+        if url.scheme in ("http", "https") and url.hostname and url.port != 0:
+            return f"{url.scheme}://{url.netloc}{url.path.rstrip('/')}"
+    except ValueError:
+        pass
+    raise click.BadParameter("expected the address of a broker's HTTP port, such as http://localhost:10092")
+
+
+@click.command()
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    help=f"Port on 127.0.0.1; 0 picks a free one.  [default: {address.DEFAULT_PORT}, or a free one if that is in use]",
+)
+@click.option(
+    "--status-url",
+    metavar="URL",
+    callback=_status_url,
+    help="HTTP port of any broker, for sizes, tiers and conditions.  [default: the addresses in the cluster store]",
+)
+@click.option(
+    "--cluster-name",
+    metavar="NAME",
+    help="Cluster in Kubernetes whose Users, tenants and Rebalances to show.",
+)
+@click.option(
+    "--namespace", metavar="NAME", help="Namespace of that Cluster.  [default: from the kubeconfig]"
+)
+# `strandline dev` passes its listening socket, and writes the token to standard input.
+@click.option("--socket-fd", type=int, hidden=True)
+@cluster_options
+def console(
+    port: int | None,
+    status_url: str | None,
+    cluster_name: str | None,
+    namespace: str | None,
+    socket_fd: int | None,
+    target: Target,
+) -> None:
+    """Browse topics, records, consumer groups and ACLs in a web browser.
+
+    The console is read-only. It connects to any Kafka cluster with your credentials, so ACLs apply. It listens only on
+    127.0.0.1, and prints a URL with a secret token. Anyone on this machine who has the URL can read what you can read.
+    """
+    if namespace is not None and cluster_name is None:
+        raise click.UsageError("--namespace needs --cluster-name")
+    if cluster_name is not None and not target.server:
+        raise click.UsageError(
+            "--cluster-name needs the brokers' address: --server HOST:PORT or --properties FILE"
+        )
+    queries = Queries(target)
+    if socket_fd is not None:
+        listener, token = socket.socket(fileno=socket_fd), sys.stdin.readline().strip()
+        if not token:
+            raise click.UsageError("--socket-fd needs a token on standard input")
+    else:
+        queries.connect()  # Report a wrong address or password here, instead of in the browser.
+        listener, token = _listen(port), address.new_token()
+    typed = (
+        click.get_current_context().get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
+    )
+
+    async def run() -> None:
+        objects = await _open_objects(target, cluster_name, namespace, local=typed or not target.server)
+        server = ConsoleServer(token, queries, BrokerStatus(status_url, objects), objects)
+        await server.start(listener)
+        if socket_fd is None:
+            click.echo("Open this URL, and keep it private. Ctrl-C stops the console.", err=True)
+            click.echo(address.url_of(listener, token))
+        await _wait_for_stop(watch_stdin=socket_fd is not None)
+        # A normal exit would wait for threads that are blocked in librdkafka. The console has nothing to save.
+        os._exit(0)
+
+    asyncio.run(run())
+
+
+def _listen(port: int | None) -> socket.socket:
+    try:
+        return address.listen(address.DEFAULT_PORT if port is None else port, or_any=port is None)
+    except OSError as error:
+        raise click.ClickException(
+            f"port {port} cannot be used ({os.strerror(error.errno or 0)}); choose another, or --port 0 for a free one"
+        ) from error
+
+
+async def _open_objects(
+    target: Target, cluster_name: str | None, namespace: str | None, *, local: bool
+) -> StoreObjects | None:
+    """Open the cluster store that the options name, if any. Raises ClickException."""
+    try:
+        if cluster_name is not None:
+            from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+
+            return StoreObjects(await open_kubernetes_store(namespace), cluster_name)
+        if local:
+            from strandline_broker.cluster.sqlite_store import SqliteStore
+
+            store = SqliteStore(DataDir(target.existing_data_dir).store_file)
+            return StoreObjects(store, await store.cluster_name(CLUSTER_NAME))
+    except StoreError as error:
+        raise click.ClickException(f"the cluster store cannot be opened: {error}") from error
+    return None
+
+
+async def _wait_for_stop(*, watch_stdin: bool) -> None:
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        loop.add_signal_handler(number, stop.set)
+    if watch_stdin:
+        # The pipe closes when the supervisor exits, even after SIGKILL.
+        loop.add_reader(sys.stdin.fileno(), stop.set)
+    await stop.wait()

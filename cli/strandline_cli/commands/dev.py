@@ -1,0 +1,331 @@
+"""`strandline dev`: runs a whole cluster on one machine.
+
+This module starts the broker processes before it imports `session` and other slow modules, so that the brokers recover
+their logs while the supervisor is still importing.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+
+from strandline_cli.dev.bucket import choose_bucket
+from strandline_cli.dev.processes import (
+    RESERVED_SETTINGS,
+    BrokerProcess,
+    DevOptions,
+    Stored,
+    broker_settings,
+    bucket_access,
+    make_processes,
+    normalize_key,
+    racks_of,
+    read_stored,
+    stop_orphans,
+    topic_defaults,
+)
+from strandline_cli.dev.settings import omitted_settings
+from strandline_cli.store.layout import (
+    DEFAULT_DATA_DIR,
+    INTERNAL_LISTENER,
+    DataDir,
+    LayoutError,
+    choose_ports,
+)
+from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
+
+_WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
+_PLAINTEXT = "PLAINTEXT://"
+_LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
+
+
+@click.command()
+@click.option(
+    "--brokers",
+    type=click.IntRange(1, 100),
+    help="Number of brokers; default: the current number, or 3 for a new cluster. If you lower it, the brokers with "
+    "the highest ids are drained and then stopped.",
+)
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    envvar="STRANDLINE_DEV_HOST",
+    show_envvar=True,
+    help="Address to listen on. In the container image, the default is 0.0.0.0.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=9092,
+    show_default=True,
+    help="Kafka port of broker 0; broker i has PORT+i, and its HTTP port is 1000 higher. 0 picks free ports.",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=DEFAULT_DATA_DIR,
+    show_default=True,
+    help="Directory for all data. Use the same directory again to resume the cluster.",
+)
+@click.option(
+    "--manifests",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Directory of manifests to apply and watch for changes.",
+)
+@click.option(
+    "--bucket",
+    metavar="DIR|s3://NAME[/PREFIX]",
+    help="Bucket for sealed segments; default: the previous one, or bucket/ in a new --data-dir. A different one is "
+    "accepted if the bucket was moved there.",
+)
+@click.option(
+    "--force-bucket",
+    is_flag=True,
+    help="Start with a bucket that lacks the cluster's objects. Records that are only in the former one are unavailable.",
+)
+@click.option(
+    "--endpoint-url",
+    metavar="URL",
+    help="URL of an S3-compatible server, for --bucket s3://... Set other S3 options with --config tiering_*.",
+)
+@click.option("--advertise", metavar="HOST", help="Host to advertise to clients; default: --host.")
+@click.option(
+    "--listener",
+    "listeners",
+    multiple=True,
+    metavar="NAME://HOST:PORT",
+    help="Additional listener, advertised as given; broker i uses PORT+i. PLAINTEXT://HOST:PORT replaces the listener "
+    "of --host and --port.",
+)
+@click.option(
+    "--flush",
+    type=click.Choice(["Fsync", "Replicated"]),
+    default="Fsync",
+    show_default=True,
+    help="Acknowledge records once they are on disk (Fsync) or in memory (Replicated).",
+)
+@click.option(
+    "--racks",
+    metavar="RACK,...",
+    default="",
+    help="Racks to assign to brokers in round-robin order. Replicas are spread across racks.",
+)
+@click.option(
+    "--config",
+    "config",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Broker setting or topic default, such as retention.ms=7d. Repeatable.",
+)
+@click.option("--plain", is_flag=True, help="Print plain lines instead of the live table.")
+def dev(
+    brokers: int | None,
+    host: str,
+    port: int,
+    data_dir: Path,
+    manifests: Path | None,
+    bucket: str | None,
+    force_bucket: bool,
+    endpoint_url: str | None,
+    advertise: str | None,
+    listeners: tuple[str, ...],
+    flush: str,
+    racks: str,
+    config: tuple[str, ...],
+    plain: bool,
+) -> None:
+    """Run a cluster on this machine, without Kubernetes.
+
+    Prints `ready bootstrap=HOST:PORT,...` once all brokers accept clients. Removing a file from the --manifests
+    directory deletes its objects, as GitOps pruning would; their deletionPolicy decides whether the records are deleted
+    too. Use `strandline scale` to change the number of brokers while the cluster is running.
+    """
+    given = _given_bucket(bucket, endpoint_url)
+    _check_assignments(config)
+    _check_listeners(listeners)
+    plain_address, others = _split_plaintext(listeners)
+    layout = DataDir(data_dir)
+    processes: list[BrokerProcess] = []
+    reserved_ports: dict[int, ExitStack] = {}
+    try:
+        _lock_and_prepare(layout)
+        stored = _read_cluster(layout, brokers, manifests)
+        ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
+        location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
+        options = DevOptions(
+            brokers=_accepted_brokers(brokers, stored),
+            host=host,
+            advertise=advertise or (plain_address[0] if plain_address else _default_advertised_host(host)),
+            data_dir=layout,
+            manifests=manifests,
+            flush=flush,
+            listeners=others,
+            racks=racks_of(racks),
+            assignments=config,
+            plain=plain or not sys.stdout.isatty(),
+            ports=ports,
+            reserved_ports=reserved_ports,
+            bucket=location.bucket,
+            endpoint_url=location.endpoint_url,
+            cluster=stored.cluster,
+            kafka_host=plain_address[0] if plain_address else None,
+            port=port,
+            kafka_port=plain_address[1] if plain_address else None,
+        )
+        _print_warnings(options)
+        for process in (processes := make_processes(options)):
+            process.start()
+        from strandline_cli.dev.session import run_session
+
+        code = run_session(options, processes, stored.incarnations)
+    except LayoutError as error:
+        raise click.ClickException(str(error)) from error
+    finally:
+        for process in processes:
+            process.signal(9)  # After a clean shutdown, no process is left.
+        for sockets in reserved_ports.values():
+            sockets.close()
+        layout.release()
+    sys.exit(code)
+
+
+def _lock_and_prepare(layout: DataDir) -> None:
+    """Lock the data directory and prepare it for new brokers. Raises LayoutError."""
+    layout.acquire()
+    stop_orphans(layout, _note)
+    layout.ensure_token()
+
+
+def _read_cluster(layout: DataDir, brokers: int | None, manifests: Path | None) -> Stored:
+    """Return the stored state, or that of a new cluster with the size in its manifest. Raises LayoutError."""
+    if manifests is None or layout.store_file.exists():
+        return read_stored(layout, brokers)
+    from strandline_cli.dev.first_start import declared_brokers
+
+    declared = declared_brokers(manifests)
+    return read_stored(layout, brokers or declared)
+
+
+def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
+    """Return the number of brokers to store; None keeps the cluster's number."""
+    if not stored.scale_down_problem:
+        if stored.scale_down_warning:
+            _note(f"warning: {stored.scale_down_warning}")
+        return brokers
+    _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
+    return None
+
+
+def _given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
+    if endpoint_url is not None and not (bucket or "").startswith("s3://"):
+        raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
+    if bucket is not None and bucket.startswith(S3_SCHEME) and not bucket.removeprefix(S3_SCHEME).strip("/"):
+        raise click.UsageError(f"--bucket {bucket}: names no bucket")
+    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
+
+
+def _check_assignments(assignments: tuple[str, ...]) -> None:
+    for assignment in assignments:
+        key, equals, _ = assignment.partition("=")
+        if not equals or not key.strip():
+            raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
+        if normalize_key(key) in RESERVED_SETTINGS:
+            raise click.UsageError(
+                f"--config {key}: is controlled by {RESERVED_SETTINGS[normalize_key(key)]}"
+            )
+    if assignments:
+        _check_values(assignments)
+
+
+def _check_values(assignments: tuple[str, ...]) -> None:
+    """Reject invalid broker and Cluster settings before anything is started or stored."""
+    from strandline_broker.cluster.cluster_settings import validate
+
+    try:
+        validate(topic_defaults(assignments), tiering=True)
+        for assignment in broker_settings(assignments):
+            from strandline_broker.config.broker import parse_setting
+
+            key, _, value = assignment.partition("=")
+            parse_setting(key, value)
+    except ValueError as error:
+        raise click.UsageError(f"--config: {error}") from None
+
+
+def _check_listeners(listeners: tuple[str, ...]) -> None:
+    for listener in listeners:
+        found = _LISTENER.fullmatch(listener)
+        if found is None:
+            raise click.UsageError(f"--listener {listener}: expected NAME://HOST:PORT")
+        if not 1 <= int(found[2]) <= 65535:
+            raise click.UsageError(f"--listener {listener}: {found[2]} is not a valid port")
+        if found[1].upper() == INTERNAL_LISTENER:
+            raise click.UsageError(
+                f"--listener {listener}: {INTERNAL_LISTENER} is reserved for the inter-broker listener"
+            )
+
+
+def _split_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None, tuple[str, ...]]:
+    """Return the address that `--listener PLAINTEXT://...` gives, if there is one, and the other listeners."""
+    moved = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
+    if len(moved) > 1:
+        raise click.UsageError(
+            f"--listener {moved[1]}: only one PLAINTEXT listener is allowed, and {moved[0]} already defines it"
+        )
+    if not moved:
+        return None, listeners
+    host, _, port = moved[0][len(_PLAINTEXT) :].rpartition(":")
+    return (host.strip("[]"), int(port)), tuple(listener for listener in listeners if listener != moved[0])
+
+
+def _print_warnings(options: DevOptions) -> None:
+    for warning in omitted_settings(options.data_dir, options.assignments):
+        _note(f"warning: {warning}")
+    warn_if_exposed(options)
+
+
+def warn_if_exposed(options: DevOptions) -> None:
+    """Warn about the ports that other machines can reach without authentication."""
+    kafka_host = options.host if options.kafka_host is None else options.kafka_host
+    open_ = [
+        f"{what} on {host or 'every address'}"
+        for what, host in (
+            (f"records (PLAINTEXT, port {options.ports[0][0]})", kafka_host),
+            ("status (HTTP)", options.host),
+        )
+        if not is_loopback(host)
+    ]
+    if open_:
+        _note(
+            f"warning: other machines need no authentication for {' and '.join(open_)}. To require authentication: "
+            "--host 127.0.0.1 --listener SASL_SSL://HOST:PORT"
+        )
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether `host` resolves only to loopback addresses."""
+    if host in ("127.0.0.1", "localhost"):
+        return True
+    if host in _WILDCARDS:
+        return False
+    import ipaddress
+    import socket
+
+    try:
+        found = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+    except OSError:
+        return False  # `choose_ports` has already reported an unresolvable host.
+    return all(ipaddress.ip_address(address).is_loopback for address in found)
+
+
+def _default_advertised_host(host: str) -> str:
+    return "127.0.0.1" if host in _WILDCARDS else host
+
+
+def _note(text: str) -> None:
+    click.echo(text, err=True)

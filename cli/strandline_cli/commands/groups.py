@@ -1,0 +1,443 @@
+"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and resets their offsets."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
+from strandline_cli.client.admin.groups import DEAD, SHARE, Group, GroupListing, Offsets, no_group
+from strandline_cli.client.admin.python_client import LazyAdmin
+from strandline_cli.client.config_options import config_option, parse_changes, unset_option
+from strandline_cli.client.connection import (
+    Option,
+    Target,
+    check_name,
+    cluster_options,
+    find_topic,
+    names_argument,
+    names_of,
+    result_of,
+)
+from strandline_cli.client.counting import locate
+from strandline_cli.client.denials import needs
+from strandline_cli.client.positions import Partition, Position, PositionType
+from strandline_cli.commands.words import Commands
+from strandline_cli.output import (
+    NAME,
+    WIDE,
+    output_option,
+    plural,
+    print_object,
+    print_table,
+    printable,
+    warn,
+)
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+
+@click.group(cls=Commands, default="list")
+def groups() -> None:
+    """Show consumer groups and share groups with their lag, change their configs, reset offsets, or delete groups.
+
+    Without a subcommand this lists groups, with the options of `list`: strandline groups -o json.
+    """
+
+
+@groups.command("list")
+@names_argument("group")
+@output_option
+@cluster_options
+def list_groups(names: Sequence[str], output: str, target: Target) -> None:
+    """List all groups, or the named groups, with their lag."""
+    _, cluster = _connect(target)
+    known = _listings(cluster)
+    for name in names:
+        if name not in known:
+            raise no_group(name, known)
+    chosen = sorted(names or known)
+    described = cluster.describe([known[name] for name in chosen], skip_denied=not names)
+    if denied := len(chosen) - len(described):
+        warn(
+            f"the lag of {plural(denied, 'group')} is omitted, because it needs the permission Describe on the group"
+        )
+    lags = cluster.topic_lags(described)
+    found: list[dict[str, Any]] = [
+        {
+            "group": name,
+            "type": known[name].type,
+            "state": known[name].state,
+            "topics": list(lags.get(name, ())),
+            "lag": sum(filter(None, lags[name].values())) if name in lags else None,
+        }
+        for name in chosen
+    ]
+    items = found[0] if len(names) == 1 else {"items": found}
+    if print_object(output, items, (f"group/{name}" for name in chosen)):
+        return
+    if not found:
+        click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
+        return
+    columns = ["GROUP", "STATE", "LAG", "TOPICS"]
+    more: dict[str, tuple[str | None, ...]] = {}
+    if output == WIDE:
+        columns += ["MEMBERS", "COORDINATOR", "TYPE"]
+        more = {name: (None, None, known[name].type) for name in chosen}
+        for name, group in described.items():
+            coordinator = "" if group.coordinator is None else str(group.coordinator)
+            more[name] = str(len(group.members)), coordinator, group.type
+    elif any(row["type"] == SHARE for row in found):
+        columns.append("TYPE")
+        more = {name: (known[name].type,) for name in chosen}
+    rows = [
+        (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
+        for row in found
+    ]
+    print_table(columns, rows)
+
+
+@groups.command()
+@names_argument("group")
+@output_option
+@cluster_options
+def describe(names: Sequence[str], output: str, target: Target) -> None:
+    """Show the offset, lag and consumers of each partition, for all groups or the named groups.
+
+    The configs that a group sets come last. If a named group does not exist, the error lists its configs.
+    """
+    admin, cluster = _connect(target)
+    listed = names or sorted(_listings(cluster))
+    existing = {name: cluster.get(name) for name in listed}
+    configs, omitted = describe_configs(admin, listed)
+    found: list[dict[str, Any]] = []
+    for name, described in existing.items():
+        if described is None and configs.get(name):
+            pairs = ", ".join(f"{key}={value}" for key, value in configs[name].items())
+            raise click.ClickException(
+                printable(f"there is no group {name}; its configs apply once it is created: {pairs}")
+            )
+        if described is None:
+            raise no_group(name, cluster.list_consuming()[0])
+        found.append(_described(cluster, described) | {"config": configs.get(name)})
+    if output != NAME:
+        for reason, count in Counter(omitted.values()).items():
+            warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
+    items = found[0] if len(names) == 1 else {"items": found}
+    if print_object(output, items, (f"group/{name}" for name in listed)):
+        return
+    for group in found:
+        (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
+        for key, value in (group["config"] or {}).items():
+            click.echo(printable(f"{key}={value}"))
+
+
+def _print_consumer_group(group: dict[str, Any]) -> None:
+    click.echo(f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
+    if rows := [{**part, "host": _host(part["host"])}.values() for part in group["partitions"]]:
+        print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+
+
+def _print_share_group(group: dict[str, Any]) -> None:
+    click.echo(
+        f"share group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}"
+    )
+    rows = [
+        (*(part[key] for key in ("topic", "partition", "committed", "end", "lag")), len(part["memberIds"]))
+        for part in group["partitions"]
+    ]
+    if rows:
+        print_table(("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS"), rows)
+    if group["consumers"]:
+        click.echo()
+        members = [{**member, "host": _host(member["host"])}.values() for member in group["consumers"]]
+        print_table(("MEMBER", "CLIENT", "HOST", "PARTITIONS"), members)
+
+
+def _host(host: str | None) -> str | None:
+    """Kafka reports a host in Java's notation, as in `/10.0.0.1`."""
+    return host and host.removeprefix("/")
+
+
+def _connect(target: Target) -> tuple[AdminClient, AllGroups]:
+    admin = target.admin()
+    python = click.get_current_context().with_resource(contextlib.closing(LazyAdmin(target)))
+    return admin, AllGroups(target, admin, python)
+
+
+def _listings(cluster: AllGroups) -> dict[str, GroupListing]:
+    """Return the listing of each group by name, and warn about brokers that did not list theirs."""
+    found, errors = cluster.list_consuming()
+    for error in errors:
+        click.echo(f"some groups may be missing: {error}", err=True)
+    return found
+
+
+def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
+    is_share = group.type == SHARE
+    partitions = []
+    for progress in cluster.partition_lags(group):
+        owner = progress.members[0] if progress.members and not is_share else None
+        partitions.append(
+            {
+                "topic": progress.topic,
+                "partition": progress.partition,
+                "committed": progress.committed,
+                "end": progress.end,
+                "lag": progress.lag,
+                "client": owner.client_id if owner else None,
+                "host": owner.host if owner else None,
+                **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),
+            }
+        )
+    consumers = [
+        {
+            "memberId": member.member_id,
+            "client": member.client_id,
+            "host": member.host,
+            "partitions": len(member.partitions),
+        }
+        for member in sorted(group.members, key=lambda member: (member.client_id, member.member_id))
+    ]
+    return {
+        "group": group.name,
+        "type": group.type,
+        "state": group.state,
+        "members": len(group.members),
+        "partitions": partitions,
+        **({"consumers": consumers} if is_share else {}),
+    }
+
+
+@groups.command()
+@names_argument("group", required=True)
+@config_option("Group config, such as share.auto.offset.reset=earliest.")
+@unset_option
+@cluster_options
+@needs(group="AlterConfigs")
+def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str], target: Target) -> None:
+    """Set or remove group configs. Other configs of the groups stay, and `describe` shows them.
+
+    A group need not exist yet. Set share.auto.offset.reset before a share group's first consumer starts, because it
+    applies only to partitions without a start offset.
+    """
+    wanted = parse_changes(assignments, unset)
+    if not wanted:
+        raise click.UsageError(
+            f"no change given; for example: strandline groups alter {names[0]} --config share.auto.offset.reset=earliest"
+        )
+    admin = target.admin()
+    # All groups are validated first, so that a rejected command changes nothing.
+    failures = alter_configs(admin, names, wanted, validate_only=True)
+    if not failures:
+        _warn_about_absent_configs(admin, names, [key for key, value in wanted.items() if value is None])
+        failures = alter_configs(admin, names, wanted, validate_only=False)
+        for name in names:
+            if name not in failures:
+                click.echo(f"group/{printable(name)} configured")
+    if failures:
+        raise click.ClickException("\n".join(f"group {name}: {error}" for name, error in failures.items()))
+
+
+def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed: Sequence[str]) -> None:
+    """Brokers accept the removal of any key, so a misspelled one would go unnoticed."""
+    from strandline_operator.validation.schema import did_you_mean
+
+    # AlterConfigs implies DescribeConfigs.
+    configs, _ = describe_configs(admin, names if removed else (), check_permission=False)
+    for name, config in configs.items():
+        for key in removed:
+            if key not in config:
+                warn(f"group {name} does not set {key}{did_you_mean(key, config)}")
+
+
+class _Reset(NamedTuple):
+    """A planned change of a group's offsets. A group that does not exist yet has the state DEAD."""
+
+    group: Group
+    before: Mapping[Partition, int | None]
+    after: Offsets
+
+
+@groups.command()
+@names_argument("group", required=True)
+@click.option(
+    "--topic",
+    "-t",
+    shell_complete=names_of("topics"),
+    help="Only this topic.  [default: all that the group has read]",
+)
+@click.option(
+    "--to",
+    "position",
+    cls=Option,
+    aliases=("--to-offset", "--to-datetime", "--by-duration"),
+    type=PositionType(),
+    metavar="beginning|end|OFFSET|TIME",
+    help="New position of the group; 15m is 15 minutes ago.",
+)
+@click.option("--to-earliest", "position", flag_value="beginning", type=PositionType(), hidden=True)
+@click.option("--to-latest", "position", flag_value="end", type=PositionType(), hidden=True)
+@click.option(
+    "--type",
+    "group_type",
+    type=click.Choice(("consumer", SHARE), case_sensitive=False),
+    help="Type of a group that does not exist yet.  [default: consumer]",
+)
+@click.option("--dry-run", is_flag=True, help="Show what would change, and change nothing.")
+@click.option(
+    "-y",
+    "--yes",
+    cls=Option,
+    aliases=("--execute",),
+    is_flag=True,
+    help="Skip the confirmation prompt that is shown on a terminal.",
+)
+@click.option("--all-topics", is_flag=True, hidden=True)
+@cluster_options
+@needs(group="Read", topic="Read")
+def reset(
+    names: Sequence[str],
+    topic: str | None,
+    position: Position | None,
+    group_type: str | None,
+    dry_run: bool,
+    yes: bool,
+    all_topics: bool,
+    target: Target,
+) -> None:
+    """Reset the committed offsets of consumer groups, or the start offsets of share groups.
+
+    Their consumers must be stopped. With --topic, a group that does not exist is created, so that its first consumer starts
+    at this position.
+    """
+    check_name("topic", topic)
+    if position is None:
+        raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
+    admin, cluster = _connect(target)
+    prompts = not (yes or dry_run) and sys.stdin.isatty()
+    # Validate every group before changing any.
+    planned = []
+    for name in names:
+        group = _group_to_reset(cluster, name, group_type, may_create=topic is not None, dry_run=dry_run)
+        before = {} if group.state == DEAD else cluster.offsets(group)
+        partitions = (
+            [(topic, part.id) for part in find_topic(admin, topic).partitions] if topic else sorted(before)
+        )
+        after = locate(target, admin, partitions, position)
+        if not after:
+            raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
+        planned.append(_Reset(group, before, after))
+    for plan in planned:
+        _warn_about_reset(cluster, plan.group)
+        if prompts:
+            _print_moves(plan, "WOULD BE")
+            verb = "Create" if plan.group.state == DEAD else "Move"
+            click.confirm(f"{verb} group {printable(plan.group.name)}?", abort=True)
+        if not dry_run:
+            cluster.set_offsets(plan.group, plan.after)
+        if not prompts:
+            _print_moves(plan, "WOULD BE" if dry_run else "NOW")
+
+
+def _group_to_reset(
+    cluster: AllGroups, name: str, group_type: str | None, *, may_create: bool, dry_run: bool
+) -> Group:
+    """Return the group, or a DEAD one of the type to create. Raises ClickException if it cannot be reset."""
+    group = cluster.get(name)
+    if group is None:
+        if not may_create:
+            raise click.ClickException(
+                f"{no_group(name, _listings(cluster)).message}, or create it with --topic"
+            )
+        return Group(name, group_type or "consumer", DEAD, None, "", [])
+    actual_type = SHARE if group.type == SHARE else "consumer"
+    if group_type not in (None, actual_type):
+        raise click.ClickException(
+            f"group {name} is a {actual_type} group; omit --type, or choose another name"
+        )
+    if group.members and not dry_run:
+        clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
+        raise click.ClickException(
+            f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
+            "or preview with --dry-run"
+        )
+    return group
+
+
+def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
+    from strandline_operator.validation.schema import did_you_mean
+
+    if group.state == DEAD:
+        suggestion = did_you_mean(group.name, _listings(cluster))
+        warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")
+    elif group.type == SHARE:
+        warn(
+            f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions"
+        )
+
+
+def _print_moves(plan: _Reset, column: str) -> None:
+    rows = [
+        (*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())
+    ]
+    print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
+
+
+@groups.command()
+@names_argument("group", required=True)
+@click.option(
+    "--topic",
+    "-t",
+    shell_complete=names_of("topics"),
+    help="Keep the groups, and delete only their offsets in this topic.",
+)
+@cluster_options
+@needs(group="Delete", topic="Read")
+def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
+    """Delete groups and their offsets. Their consumers must be stopped."""
+    check_name("topic", topic)
+    admin, cluster = _connect(target)
+    found = [cluster.find(name) for name in names]
+    for group in found:
+        if group.members:
+            raise click.ClickException(
+                f"group {group.name} is not empty; stop its consumers first. No group was deleted"
+            )
+        if topic is not None and topic not in cluster.topic_lags({group.name: group}, [topic])[group.name]:
+            raise click.ClickException(
+                f"group {group.name} has no offsets in {topic}; see: strandline groups describe {group.name}"
+            )
+    if any(group.type != SHARE for group in found):
+        warn("committed offsets are deleted permanently; consumers then start according to auto.offset.reset")
+    if any(group.type == SHARE for group in found):
+        warn(
+            "start offsets and delivery counts are deleted permanently; share consumers then start according to the "
+            "group's share.auto.offset.reset"
+        )
+    if topic is None:
+        _delete_groups(admin, names)
+        return
+    for group in found:
+        cluster.delete_offsets(group, topic)
+        click.echo(f"offsets of group/{printable(group.name)} in {topic} deleted")
+
+
+def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:
+    failures = []
+    for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
+        try:
+            result_of(future)
+        except click.ClickException as error:
+            failures.append(f"group {name}: {error.message}")
+        else:
+            click.echo(f"group/{printable(name)} deleted")
+    if failures:
+        raise click.ClickException("\n".join(failures))

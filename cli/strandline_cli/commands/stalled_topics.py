@@ -1,0 +1,65 @@
+"""Deletes Topic objects that manage no topic: it could not be created, or an older Topic has the same topic name.
+
+Brokers do not know these objects, so DeleteTopics cannot delete them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+
+from strandline_broker.cluster.model import TOPIC, Object, Topic
+from strandline_broker.cluster.store import Conflict, NotFound
+from strandline_cli.commands.inspect import read_slices
+from strandline_cli.output import warn
+from strandline_cli.store import summary
+from strandline_cli.store.layout import open_store
+from strandline_operator.controller.conditions import Reason
+
+
+async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
+    """Return the stalled Topics that have one of these names and manage no partitions, by that name.
+
+    A conflicting Topic is selected only by its object name. That name takes precedence over a topic's, because deleting the
+    object destroys no records.
+    """
+    async with open_store(data_dir) as store:
+        objects, _ = await store.list(TOPIC)
+        created = {slice_.topic_name for slice_ in await read_slices(store) if not slice_.deleting}
+    found: dict[str, Object] = {}
+    conflicting: dict[str, Object] = {}
+    for obj in objects:
+        topic = Topic.from_object(obj)
+        if topic.deleting or summary.condition(topic.status, "Stalled").get("status") != "True":
+            continue
+        if _is_conflicting(obj):
+            conflicting |= dict.fromkeys({topic.name}.intersection(names), obj)
+        elif topic.topic_name not in created:
+            found |= dict.fromkeys({topic.name, topic.topic_name}.intersection(names) - created, obj)
+    return found | conflicting
+
+
+def _is_conflicting(obj: Object) -> bool:
+    return bool(
+        summary.condition(obj.get("status") or {}, "Stalled").get("reason") == Reason.RESOURCE_CONFLICT
+    )
+
+
+async def delete(data_dir: Path, obj: Object) -> None:
+    """Delete a Topic that `find` returned. Raises ClickException if it has changed, because it may have records now."""
+    metadata = obj["metadata"]
+    if _is_conflicting(obj):
+        warn(
+            f"topic/{metadata['name']} does not manage the topic {summary.topic_name(obj)}, so only the object is deleted; "
+            "the topic and its records stay"
+        )
+    unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
+    async with open_store(data_dir) as store:
+        try:
+            await store.delete_if(TOPIC, metadata["name"], uid=metadata["uid"], tests=unchanged)
+        except (Conflict, NotFound):
+            raise click.ClickException(
+                f"topic/{metadata['name']} has just changed; run the command again"
+            ) from None

@@ -1,0 +1,367 @@
+"""`strandline tier`: inspects the tiered storage bucket and restores a lost cluster from it, without a broker."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+import click
+
+from strandline_cli.commands import tier_flush, tier_restore
+from strandline_cli.commands.tier_bootstrap import bootstrap
+from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, opened
+from strandline_cli.commands.words import Commands
+from strandline_cli.output import (
+    JSON,
+    escape_json,
+    format_table,
+    output_option,
+    plural,
+    print_json,
+    print_object,
+)
+from strandline_cli.store.summary import time_of
+from strandline_operator.validation.quantity import size
+
+if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
+    from strandline_cli.commands.tier_restore import Restore, Target
+    from strandline_tiered.inspection import PartitionOverview, TopicOverview
+    from strandline_tiered.lineage import StoredCluster
+    from strandline_tiered.verify import Finding, Totals
+
+PARTITION_COLUMNS = (
+    "PARTITION",
+    "START",
+    "END",
+    "HIGH-WATERMARK",
+    "SEGMENTS",
+    "BYTES",
+    "NEWEST",
+    "WRITTEN",
+    "MANIFEST",
+    "CLAIMS",
+)
+
+_cluster_option = click.option(
+    "--cluster", "cluster_id", type=click.UUID, metavar="ID", help="Only this cluster."
+)
+_topic_option = click.option("--topic", metavar="NAME", help="Only this topic.")
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+@click.group(cls=Commands)
+def tier() -> None:
+    """Flush a cluster to the tiered storage bucket, inspect the bucket, or restore a lost cluster from it."""
+
+
+tier.add_command(tier_flush.flush)
+tier.add_command(bootstrap)
+
+
+@tier.command("ls")
+@bucket_options
+@_cluster_option
+@_topic_option
+@output_option
+@_json_option
+def list_bucket(
+    choice: BucketChoice, cluster_id: UUID | None, topic: str | None, output: str, as_json: bool
+) -> None:
+    """List clusters, topics and partitions: offsets, segments, bytes, times, manifests, claims."""
+    from strandline_cli.restore.source import describe
+    from strandline_tiered.cluster_catalog import read_stored_cluster
+    from strandline_tiered.inspection import read_overview
+
+    async def read() -> tuple[list[TopicOverview], list[StoredCluster]]:
+        async with opened(choice) as store:
+            topics = await read_overview(store, cluster_id=cluster_id, topic=topic)
+            ids = sorted({one.keys.cluster_id for one in topics})
+            return topics, [await read_stored_cluster(store, one) for one in ids]
+
+    topics, clusters = asyncio.run(read())
+    names = dict.fromkeys(f"topic/{one.keys.topic}" for one in topics)
+    if print_object(JSON if as_json else output, overview_object(topics), names):
+        return
+    for line in overview_lines(topics):
+        click.echo(line)
+    if len(clusters) > 1:
+        click.echo("\nclusters in this bucket:\n" + "\n".join(f"  {describe(one)}" for one in clusters))
+    if not topics:
+        click.echo("the bucket contains no Strandline data", err=True)
+
+
+@tier.command()
+@bucket_options
+@_cluster_option
+@_topic_option
+@click.option("--deep", is_flag=True, help="Read every segment; check every block and every batch.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON lines: the findings, then the totals.")
+def verify(
+    choice: BucketChoice, cluster_id: UUID | None, topic: str | None, deep: bool, as_json: bool
+) -> None:
+    """Check that all objects that manifests refer to exist and are intact. Exits with 1 if any is damaged.
+
+    Every manifest, page, topic manifest and snapshot of group offsets is read. For segments, only the size and footer are
+    checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders upload segments
+    before publishing them. It is safe to run this while brokers are running.
+    """
+    from strandline_cli.restore.batch_check import BatchCheck
+    from strandline_tiered.verify import Verifier
+
+    def report(finding: Finding) -> None:
+        if as_json:
+            _print_json_line(finding._asdict())
+        else:
+            click.echo(f"{'DAMAGE' if finding.is_damage else 'note'} {finding.key}: {finding.meaning}")
+
+    async def run() -> Totals:
+        async with opened(choice) as store:
+            verifier = Verifier(store, report, log_check=BatchCheck if deep else None)
+            return await verifier.run(cluster_id=cluster_id, topic=topic)
+
+    totals = asyncio.run(run())
+    if as_json:
+        from dataclasses import asdict
+
+        _print_json_line(asdict(totals))
+    else:
+        click.echo(
+            f"{plural(totals.topics, 'topic')}, {plural(totals.partitions, 'partition')}: "
+            f"{plural(totals.manifests, 'manifest')}, {plural(totals.pages, 'page')}, "
+            f"{plural(totals.segments, 'segment')}, {plural(totals.offsets, 'snapshot')} of group offsets; "
+            f"{plural(totals.unreferenced, 'object')} that "
+            f"no manifest names; {totals.damaged} damaged"
+        )
+    sys.exit(1 if totals.damaged else 0)
+
+
+@tier.command()
+@bucket_options
+@_cluster_option
+@_topic_option
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
+def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_json: bool) -> None:
+    """Report the objects that no manifest needs, without deleting them.
+
+    Only a partition's leader can distinguish garbage from objects that are about to be published. It deletes garbage
+    every tiering_scrub_interval_ms, after it has written its own manifest and found no successor.
+    """
+    from strandline_tiered.inspection import report_leftovers
+
+    async def run() -> tuple[int, int]:
+        async with opened(choice) as store:
+            return await report_leftovers(
+                store,
+                _print_json_line if as_json else _print_leftover,
+                cluster_id=cluster_id,
+                topic=topic,
+            )
+
+    count, total = asyncio.run(run())
+    if not as_json:
+        click.echo(
+            f"{plural(count, 'object')}, {size(total)}, that no manifest needs; nothing was deleted, "
+            "because the leaders delete them"
+        )
+
+
+@tier.command()
+@bucket_options
+@click.option(
+    "--from",
+    "source",
+    type=click.UUID,
+    metavar="ID",
+    required=True,
+    help="Id of the lost cluster, as `strandline tier ls` shows it. Its objects are never modified.",
+)
+@click.option(
+    "--namespace", metavar="NAME", help="Restore into Kubernetes, into this namespace, instead of --data-dir."
+)
+@click.option("--cluster-name", metavar="NAME", help="Restore into Kubernetes, for the Cluster of this name.")
+@click.option(
+    "--topic",
+    "topics",
+    multiple=True,
+    metavar="NAME",
+    help="Only this topic (NAME, or NAME-ID), even if it was deleted; may be repeated.",
+)
+@click.option(
+    "--leave-out", "left_out", multiple=True, metavar="NAME", help="Exclude this topic; may be repeated."
+)
+@click.option("--include-deleted", is_flag=True, help="Also restore deleted topics that are not purged yet.")
+@click.option(
+    "--brokers",
+    type=click.IntRange(1, 10_000),
+    help="Size of the new cluster, which also caps replication factors. Default: the Cluster's size, or at least 3.",
+)
+@click.option("--deep", is_flag=True, help="Read every copy back; check every block and every batch.")
+@click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
+@_json_option
+def restore(
+    choice: BucketChoice,
+    source: UUID,
+    namespace: str | None,
+    cluster_name: str | None,
+    topics: tuple[str, ...],
+    left_out: tuple[str, ...],
+    include_deleted: bool,
+    brokers: int | None,
+    deep: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Rebuild a lost cluster from its bucket: topics, configurations, records, committed offsets.
+
+    Stop the old cluster first. The new cluster must be empty and never started. It gets a new id, and objects are copied
+    to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
+    cluster with the same bucket. Each partition continues after its last record in the bucket.
+    """
+    from strandline_tiered.restore_plan import Choice
+
+    in_kubernetes = namespace is not None or cluster_name is not None
+    if in_kubernetes and (cluster_name is None or choice.bucket is None):
+        raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
+    options = tier_restore.RestoreOptions(
+        source, Choice(frozenset(topics), frozenset(left_out), include_deleted), brokers, dry_run, deep
+    )
+
+    def open_target() -> AbstractAsyncContextManager[Target]:
+        if cluster_name is not None:
+            return tier_restore.kubernetes_target(namespace, cluster_name)
+        return tier_restore.dev_target(choice.data_dir, dry_run=dry_run)
+
+    async def run() -> Restore:
+        return await tier_restore.restore(choice, open_target, options)
+
+    result = asyncio.run(run())
+    if as_json:
+        print_json(tier_restore.restore_object(result))
+        return
+    for line in tier_restore.restore_lines(result):
+        click.echo(line)
+
+
+def _print_leftover(found: dict[str, Any]) -> None:
+    waits = f"waits for {found['waitsFor']}" if found["waitsFor"] else "for the next scrub of its leader"
+    click.echo(f"{found['key']} ({found['size']} bytes): {waits}")
+
+
+def _print_json_line(value: Any) -> None:
+    import orjson
+
+    click.echo(escape_json(orjson.dumps(value).decode()))
+
+
+# -- output of `ls` -----------------------------------------------------------------------------------------------------
+
+
+def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
+    """Yield the text listing of a bucket, grouped by cluster."""
+    cluster = None
+    for topic in topics:
+        if topic.keys.cluster_id != cluster:
+            cluster = topic.keys.cluster_id
+            yield f"cluster {cluster}"
+        yield ""
+        yield f"topic {topic.keys.topic} ({topic.keys.topic_id}): {_topic_state(topic)}"
+        rows = [_partition_row(one) for one in topic.partitions if not one.offsets]
+        if rows:
+            yield format_table(PARTITION_COLUMNS, rows)
+        offsets = [str(one.partition) for one in topic.partitions if one.offsets]
+        if offsets:
+            yield f"group offsets of partitions {', '.join(offsets)}"
+        for one in topic.partitions:
+            if one.problem:
+                yield f"partition {one.partition}: {one.manifest} cannot be read: {one.problem}"
+
+
+def _topic_state(topic: TopicOverview) -> str:
+    if topic.problem:
+        return f"its topic manifest cannot be read: {topic.problem}"
+    manifest = topic.manifest
+    if manifest is None:
+        return "no topic manifest yet"
+    state = f"{plural(manifest.partitions, 'partition')}, {plural(manifest.replicas, 'replica')}"
+    if manifest.deleted_at_ms is not None:
+        return f"deleted at {time_of(manifest.deleted_at_ms)}"
+    return (
+        f"{state}, {manifest.name.leader_epoch}-{manifest.name.sequence} of {time_of(manifest.written_at_ms)}"
+    )
+
+
+def _partition_row(one: PartitionOverview) -> tuple[str, ...]:
+    if not one.manifest:
+        shown = ("-",) * 5
+        return (str(one.partition), *shown, "-", "-", "-", _claims(one))
+    return (
+        str(one.partition),
+        str(one.start_offset),
+        str(one.end_offset),
+        str(one.high_watermark),
+        str(one.entries),
+        size(one.size),
+        time_of(one.max_timestamp),
+        time_of(one.written_at_ms),
+        one.manifest.removeprefix("manifests/").removesuffix(".manifest"),
+        _claims(one),
+    )
+
+
+def _claims(one: PartitionOverview) -> str:
+    return ",".join(map(str, one.claims)) or "-"
+
+
+def overview_object(topics: Iterable[TopicOverview]) -> dict[str, Any]:
+    """Return the listing of a bucket for JSON and YAML output."""
+    clusters: dict[str, list[dict[str, Any]]] = {}
+    for topic in topics:
+        manifest = topic.manifest
+        clusters.setdefault(str(topic.keys.cluster_id), []).append(
+            {
+                "topic": topic.keys.topic,
+                "topicId": str(topic.keys.topic_id),
+                "problem": topic.problem,
+                "manifest": None
+                if manifest is None
+                else {
+                    "name": str(manifest.name),
+                    "partitions": manifest.partitions,
+                    "replicas": manifest.replicas,
+                    "config": dict(manifest.config),
+                    "deletedAtMs": manifest.deleted_at_ms,
+                    "writtenAtMs": manifest.written_at_ms,
+                },
+                "partitions": [_partition_object(one) for one in topic.partitions],
+            }
+        )
+    return {
+        "clusters": [
+            {"clusterId": cluster_id, "topics": found} for cluster_id, found in sorted(clusters.items())
+        ]
+    }
+
+
+def _partition_object(one: PartitionOverview) -> dict[str, Any]:
+    return {
+        "partition": one.partition,
+        "manifest": one.manifest or None,
+        "startOffset": one.start_offset,
+        "endOffset": one.end_offset,
+        "highWatermark": one.high_watermark,
+        "segments": one.entries,
+        "logBytes": one.size,
+        "objectBytes": one.object_bytes,
+        "objects": one.objects,
+        "listedBytes": one.listed_bytes,
+        "maxTimestamp": one.max_timestamp,
+        "writtenAtMs": one.written_at_ms,
+        "claims": list(one.claims),
+        "offsetsSnapshot": one.offsets or None,
+        "problem": one.problem,
+    }

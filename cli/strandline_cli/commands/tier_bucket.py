@@ -1,0 +1,159 @@
+"""The bucket options of `strandline tier`, and the translation of bucket errors into messages."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from strandline_cli.dev.bucket import recorded_bucket
+from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
+from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
+
+if TYPE_CHECKING:
+    from strandline_tiered.object_store import ObjectStore
+
+Command = Callable[..., Any]
+
+
+@dataclass(frozen=True, slots=True)
+class BucketChoice:
+    """The bucket options. If `bucket` is None, the bucket of `data_dir` is used."""
+
+    bucket: str | None
+    endpoint_url: str | None
+    region: str | None
+    data_dir: Path
+    path_style: str = "auto"
+    ca_file: str | None = None
+    credentials_directory: str | None = None
+
+    @property
+    def location(self) -> BucketLocation:
+        """The chosen bucket. Raises ClickException."""
+        bucket = self.bucket
+        if bucket is None:
+            return self._of_data_dir()
+        is_s3 = bucket.startswith(S3_SCHEME)
+        if is_s3 and not bucket.removeprefix(S3_SCHEME).strip("/"):
+            raise click.UsageError(f"--bucket {bucket}: names no bucket")
+        if self.endpoint_url is not None and not is_s3:
+            raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
+        return BucketLocation.of(bucket, self.endpoint_url)
+
+    def _of_data_dir(self) -> BucketLocation:
+        if self.endpoint_url is not None:
+            raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
+        layout = DataDir(self.data_dir)
+        try:
+            return recorded_bucket(layout) or BucketLocation.of(str(layout.bucket_dir))
+        except LayoutError as error:
+            raise click.ClickException(str(error)) from error
+
+
+def bucket_options(command: Command) -> Command:
+    """Add the bucket options, and pass them as `choice`."""
+
+    @functools.wraps(command)
+    def wrapped(
+        *,
+        bucket: str | None,
+        endpoint_url: str | None,
+        region: str | None,
+        data_dir: Path,
+        path_style: str,
+        ca_file: str | None,
+        credentials_directory: str | None,
+        **others: Any,
+    ) -> Any:
+        choice = BucketChoice(
+            bucket, endpoint_url, region, data_dir, path_style, ca_file, credentials_directory
+        )
+        return command(choice=choice, **others)
+
+    for option in (
+        click.option(
+            "--credentials-directory",
+            envvar="STRANDLINE_TIERING_CREDENTIALS_DIRECTORY",
+            metavar="DIR",
+            help="Directory with the bucket's credentials, as mounted in brokers; default: the AWS environment or files.",
+        ),
+        click.option(
+            "--ca-file",
+            envvar="STRANDLINE_TIERING_CA_FILE",
+            metavar="FILE",
+            help="CA certificates (PEM) for verifying the S3 server.",
+        ),
+        click.option(
+            "--path-style",
+            envvar="STRANDLINE_TIERING_PATH_STYLE",
+            type=click.Choice(["auto", "true", "false"], case_sensitive=False),
+            default="auto",
+            help="Whether to use path-style URLs; auto uses them if --endpoint-url is set.",
+        ),
+        click.option(
+            "--region", envvar="STRANDLINE_TIERING_REGION", metavar="NAME", help="Region of the bucket."
+        ),
+        click.option(
+            "--endpoint-url",
+            envvar="STRANDLINE_TIERING_ENDPOINT_URL",
+            metavar="URL",
+            help="Address of an S3-compatible server, with --bucket s3://...",
+        ),
+        click.option(
+            "--bucket",
+            envvar="STRANDLINE_TIERING_BUCKET",
+            metavar="DIR|s3://NAME[/PREFIX]",
+            help="Location of the bucket; default: the bucket of --data-dir.",
+        ),
+        click.option(
+            "--data-dir",
+            "--dir",
+            "data_dir",
+            type=click.Path(file_okay=False, path_type=Path),
+            default=DEFAULT_DATA_DIR,
+            show_default=True,
+            help="Data directory of `strandline dev`.",
+        ),
+    ):
+        wrapped = option(wrapped)
+    return wrapped
+
+
+@contextlib.asynccontextmanager
+async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
+    """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
+    from strandline_tiered.object_store import Rejected, Unavailable
+    from strandline_tiered.open_store import open_bucket
+
+    location = choice.location
+    if location.directory is not None and not _is_directory(location.name):
+        raise click.ClickException(f"there is no bucket in {location}; name one with --bucket")
+    try:
+        bucket = open_bucket(
+            location.name,
+            endpoint_url=location.endpoint_url,
+            region=choice.region,
+            path_style={"true": True, "false": False}.get(choice.path_style),
+            ca_file=choice.ca_file,
+            credentials_directory=choice.credentials_directory,
+        )
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    try:
+        yield bucket.store
+    except Rejected as error:
+        raise click.ClickException(f"the bucket {bucket.name} rejected the request: {error}") from error
+    except Unavailable as error:
+        raise click.ClickException(f"the bucket {bucket.name} is unreachable: {error}") from error
+    finally:
+        await bucket.store.close()
+
+
+def _is_directory(name: str) -> bool:
+    return Path(name).is_dir()

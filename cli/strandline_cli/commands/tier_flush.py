@@ -1,0 +1,164 @@
+"""`strandline tier flush`: asks a running cluster to upload everything, and waits for the result."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from strandline_cli.output import plural, print_json, safe
+from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_operator.validation.quantity import parse_duration_ms
+
+if TYPE_CHECKING:
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_operator.controller.flush import FlushStatus
+
+
+class _Seconds(click.ParamType[float]):
+    """A duration such as `90s` or `5m`. A plain number is in seconds."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        text = str(value).strip().lower()
+        try:
+            seconds = parse_duration_ms(f"{text}s" if text.isdecimal() else text) / 1000
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if not seconds:
+            self.fail("the duration must be positive", param, ctx)
+        return seconds
+
+
+@click.command()
+@click.option(
+    "--data-dir",
+    "--dir",
+    "data_dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=DEFAULT_DATA_DIR,
+    show_default=True,
+    help="Data directory of `strandline dev`.",
+)
+@click.option(
+    "--cluster-name", metavar="NAME", help="Flush this Cluster in Kubernetes instead of --data-dir."
+)
+@click.option("--namespace", "-n", metavar="NAME", help="Namespace of the Cluster; default: the current one.")
+@click.option("--timeout", type=_Seconds(), default="10m", show_default=True, help="Maximum time to wait.")
+@click.option(
+    "--blocked-timeout",
+    type=_Seconds(),
+    default="15s",
+    show_default=True,
+    help="Maximum time to wait while a problem, such as an open transaction, prevents all progress.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, as in the Cluster's status.flush.")
+def flush(
+    data_dir: Path,
+    cluster_name: str | None,
+    namespace: str | None,
+    timeout: float,
+    blocked_timeout: float,
+    as_json: bool,
+) -> None:
+    """Upload all records, group offsets, topic definitions and access state of a running cluster now.
+
+    Exits with 0 when everything that was committed before the request is in the bucket. Otherwise it names what is missing
+    and exits with 1, and the brokers keep trying. Stop your applications first if a restore must preserve exactly-once.
+    """
+    from strandline_broker.cluster.store import NotFound, StoreError
+    from strandline_operator.controller.flush import request_flush
+
+    if namespace is not None and cluster_name is None:
+        raise click.UsageError("Kubernetes needs --cluster-name")
+    request = f"{datetime.now(tz=UTC):%Y-%m-%dT%H:%M:%SZ}-{secrets.token_hex(4)}"
+
+    async def run() -> FlushStatus:
+        opening = _in_dev(data_dir) if cluster_name is None else _in_kubernetes(namespace, cluster_name)
+        async with opening as (store, name):
+            return await request_flush(
+                store,
+                name,
+                request,
+                timeout_s=timeout,
+                blocked_timeout_s=blocked_timeout,
+                on_progress=_ProgressPrinter(),
+            )
+
+    try:
+        status = asyncio.run(run())
+    except NotFound as error:
+        raise click.ClickException(f"the Cluster does not exist or has never started: {error}") from error
+    except StoreError as error:
+        raise click.ClickException(f"cannot request a flush: {error}") from error
+    if as_json:
+        print_json(status.to_object())
+    else:
+        for line in result_lines(status):
+            click.echo(safe(line))
+    if not status.is_complete:
+        raise click.ClickException(failure_message(status))
+
+
+@contextlib.asynccontextmanager
+async def _in_dev(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
+    async with open_store(data_dir) as store:
+        if not DataDir(data_dir).in_use():
+            raise click.ClickException(
+                f"the cluster is not running; start it with: strandline dev --data-dir {data_dir}"
+            )
+        yield store, await store.cluster_name(CLUSTER_NAME)
+
+
+@contextlib.asynccontextmanager
+async def _in_kubernetes(namespace: str | None, name: str) -> AsyncIterator[tuple[ClusterStore, str]]:
+    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+    from strandline_broker.cluster.model import CLUSTER
+
+    store = await open_kubernetes_store(namespace)
+    try:
+        if not (await store.get(CLUSTER, name))["spec"].get("tiering"):
+            raise click.ClickException(f"the Cluster {name} has no bucket to flush to; set spec.tiering")
+        yield store, name
+    finally:
+        await store.close()
+
+
+class _ProgressPrinter:
+    """Prints the number of pending partitions on standard error when it changes."""
+
+    def __init__(self) -> None:
+        self._pending = 0
+
+    def __call__(self, status: FlushStatus) -> None:
+        if status.pending and status.pending != self._pending:
+            click.echo(f"flushing: {plural(status.pending, 'partition')} left", err=True)
+        self._pending = status.pending
+
+
+def result_lines(status: FlushStatus) -> Iterator[str]:
+    """Yield what a flush achieved, and the topics that it does not cover."""
+    result = status.flush
+    if status.is_complete:
+        yield "flushed: everything that was committed before the request is in the bucket"
+        if result.quiescent:
+            yield "nothing was written during the flush, so a restore of this state preserves exactly-once"
+        else:
+            yield "clients wrote during the flush; for a restore with exactly-once, stop them and flush again"
+    if result.opted_out:
+        others = result.opted_out_count - len(result.opted_out)
+        names = ", ".join(result.opted_out) + (f" and {others} more" if others else "")
+        yield f"topics that opted out, whose records are not uploaded: {names}"
+
+
+def failure_message(status: FlushStatus) -> str:
+    """Return why a flush is incomplete."""
+    lines = ("the flush is incomplete; the brokers keep trying", *map(safe, status.reasons))
+    return "\n  ".join(lines)

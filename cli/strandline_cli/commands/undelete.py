@@ -1,0 +1,227 @@
+"""The warnings of `strandline topics delete`, and the implementation of `strandline topics undelete`.
+
+Kafka has no request that undeletes a topic. The command therefore writes a Topic with the annotation
+`strandline.io/undelete` to the cluster store, as a user would with kubectl, and the controller restores the topic.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shlex
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from strandline_broker.cluster.cluster_settings import has_tiering
+from strandline_broker.cluster.json_patch import apply as apply_patch
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
+from strandline_broker.cluster.store import ClusterStore, StoreError
+from strandline_cli.store import summary
+from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
+from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.store.stored_cluster import read_world
+from strandline_operator.controller.adoption import adoption_patch
+from strandline_operator.controller.topics import describe_deleted, parse_topic_id
+from strandline_operator.controller.world import (
+    ANNOTATION_UNDELETE,
+    DEFAULT_GRACE_PERIOD_MS,
+    TopicSets,
+    World,
+)
+from strandline_operator.validation.manifests import validate
+from strandline_operator.validation.quantity import format_time, parse_duration_ms
+from strandline_operator.validation.schema import ManifestError
+
+TIMEOUT_S = 30.0
+POLL_INTERVAL_S = 0.2
+
+
+async def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
+    """Return when the records of these topics of `strandline dev` will be purged, and how to get them back."""
+    async with open_store(data_dir) as store:
+        world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
+    where = [] if data_dir == Path(DEFAULT_DATA_DIR) else ["--data-dir", str(data_dir)]
+    return [line for name in names for line in _deletion_warnings(name, world.owner(name), where)]
+
+
+def _deletion_warnings(name: str, topic: Topic | None, where: Sequence[str]) -> Iterator[str]:
+    period, grace_ms = "24h", DEFAULT_GRACE_PERIOD_MS
+    if topic is not None:
+        with contextlib.suppress(ValueError):  # The controller then uses the default, too.
+            period, grace_ms = topic.deletion_grace_period, parse_duration_ms(topic.deletion_grace_period)
+    retain = (
+        ""
+        if topic is not None and topic.deletion_policy == "Delete"
+        else ", regardless of deletionPolicy Retain"
+    )
+    if grace_ms == 0:
+        yield f"the records of topic {name} will be purged at once and cannot be recovered{retain}"
+    else:
+        until = format_time(time.time_ns() // 1_000_000 + grace_ms)
+        command = shlex.join(("strandline", "topics", "undelete", name, *where))
+        yield (
+            f"the records of topic {name} will be purged in {period} ({until}), or earlier if a disk fills up{retain}. "
+            f"To get them back until then: {command}"
+        )
+    if topic is not None and (source := topic.meta.annotations.get(ANNOTATION_SOURCE)):
+        yield f"{source} in the --manifests directory declares {name}, and creates an empty topic at the next start"
+
+
+async def undelete_in_directory(data_dir: Path, names: Sequence[str], topic_id: str | None) -> None:
+    """Undelete topics of `strandline dev`, which may be stopped. Raises ClickException."""
+    async with open_store(data_dir) as store:
+        await _undelete(
+            store, await store.cluster_name(CLUSTER_NAME), names, topic_id, DataDir(data_dir).in_use
+        )
+
+
+async def undelete_in_kubernetes(
+    namespace: str | None, cluster: str, names: Sequence[str], topic_id: str | None
+) -> None:
+    """Undelete topics of a Cluster. Raises ClickException."""
+    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+
+    try:
+        store = await open_kubernetes_store(namespace)
+        try:
+            await _undelete(store, cluster, names, topic_id, lambda: True)
+        finally:
+            await store.close()
+    except StoreError as error:
+        raise click.ClickException(f"the Kubernetes API: {error}") from error
+
+
+async def _undelete(
+    store: ClusterStore,
+    cluster: str,
+    names: Sequence[str],
+    topic_id: str | None,
+    is_running: Callable[[], bool],
+) -> None:
+    world = await _read_after_deletions(store, cluster, names, is_running)
+    if world.cluster is None:
+        raise click.ClickException(f"there is no Cluster {cluster}")
+    chosen = [_choose(world, name, topic_id) for name in names]
+    for sets in chosen:
+        try:
+            await _request(store, world, sets)
+        except (ManifestError, StoreError) as error:
+            raise click.ClickException(f"topic {sets.topic_name} cannot be undeleted: {error}") from error
+    for sets in chosen:
+        if await _wait(store, cluster, sets, is_running):
+            click.echo(f"topic/{sets.topic_name} undeleted")
+        else:
+            click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
+
+
+async def _read_after_deletions(
+    store: ClusterStore, cluster: str, names: Sequence[str], is_running: Callable[[], bool]
+) -> World:
+    """Read the cluster, after waiting up to `TIMEOUT_S` for the controller to remove the deleted Topics of these names.
+
+    DeleteTopics responds as soon as a topic is hidden, which is before the controller removes the Topic's finalizer.
+    """
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        world = await read_world(store, cluster)
+        is_deleting = any(owner is not None and owner.deleting for owner in map(world.owner, names))
+        if not is_deleting or not is_running() or time.monotonic() > deadline:
+            return world
+        await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _choose(world: World, name: str, topic_id: str | None) -> TopicSets:
+    """Select the deleted topic by name and optional id. Raises ClickException if it cannot be undeleted."""
+    deleted, served = world.deleted_sets(name), world.live_sets(name)
+    if not deleted and served is not None:
+        raise click.ClickException(f"topic {name} is not deleted")
+    if not deleted:
+        others = sorted(
+            {sets.topic_name for sets in world.sets if sets.deleting and sets.topic_id not in world.purged}
+        )
+        listed = f"; deleted topics: {', '.join(others[:10])}" if others else ""
+        raise click.ClickException(
+            f"there is no deleted topic {name}: it never existed, or it was purged{listed}"
+        )
+    chosen = next(
+        (sets for sets in deleted if topic_id is None or sets.topic_id == parse_topic_id(topic_id)), None
+    )
+    if chosen is None:
+        raise click.ClickException(
+            f"no deleted topic {name} has the id {topic_id}; {describe_deleted(deleted)}"
+        )
+    if served is not None:
+        raise click.ClickException(
+            f"a new topic {name} has taken the name; {describe_deleted(deleted)}. Stop its clients, copy the records "
+            f"that you need, and delete it. Then repeat this command with --id {chosen.topic_id}"
+        )
+    if topic_id is None and len(deleted) > 1:
+        click.echo(
+            f"{describe_deleted(deleted)}; without --id, the first of these is undeleted",
+            err=True,
+        )
+    return chosen
+
+
+async def _request(store: ClusterStore, world: World, sets: TopicSets) -> None:
+    """Write the Topic that undeletes a topic. Raises ManifestError, StoreError, ClickException."""
+    annotations = {ANNOTATION_UNDELETE: str(sets.topic_id)}
+    owner = world.owner(sets.topic_name)
+    if owner is None:
+        await store.create(TOPIC, _topic_object(world, sets, annotations))
+    elif owner.deleting:
+        raise click.ClickException(
+            f"Topic {owner.name} is still being deleted; repeat this command when it is gone"
+        )
+    else:
+        operation = {
+            "op": "add",
+            "path": pointer("metadata", "annotations"),
+            "value": owner.meta.annotations | annotations,
+        }
+        tests = [("/metadata/annotations", owner.meta.annotations or None)]
+        await store.patch_if(TOPIC, owner.name, uid=owner.uid, tests=tests, operations=[operation])
+
+
+def _topic_object(world: World, sets: TopicSets, annotations: dict[str, str]) -> Object:
+    name = topic_object_name(sets.topic_name)
+    spec: dict[str, Any] = {"clusterRef": {"name": world.cluster_name}}
+    if name != sets.topic_name:
+        spec["topicName"] = sets.topic_name
+    obj = new_object(TOPIC, name, spec, annotations=annotations)
+    operations = adoption_patch(
+        Topic.from_object(obj), sets, world.topic_defaults, tiering=has_tiering(world)
+    )
+    return validate(apply_patch(obj, operations))
+
+
+async def _wait(store: ClusterStore, cluster: str, sets: TopicSets, is_running: Callable[[], bool]) -> bool:
+    """Return True once the topic is served, and False if no controller runs. Raises ClickException."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while is_running():
+        world = await read_world(store, cluster)
+        found = next(
+            (
+                candidate
+                for candidate in world.sets_named(sets.topic_name)
+                if candidate.topic_id == sets.topic_id
+            ),
+            None,
+        )
+        if found is None:
+            raise click.ClickException(f"topic {sets.topic_name} was purged before it could be undeleted")
+        if not any(slice_.deleting for slice_ in found.slices):
+            return True
+        if time.monotonic() > deadline:
+            owner = world.owner(sets.topic_name)
+            reason = summary.reason(owner.status if owner else {}) or "check that the operator is running"
+            raise click.ClickException(
+                f"topic {sets.topic_name} is not undeleted after {TIMEOUT_S:.0f} s. The request stays in force: {reason}"
+            )
+        await asyncio.sleep(POLL_INTERVAL_S)
+    return False

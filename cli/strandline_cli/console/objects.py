@@ -1,0 +1,76 @@
+"""Reads Users, tenants, Rebalances and brokers' HTTP addresses from the cluster store, with the caller's access."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from strandline_broker.cluster.model import CLUSTER, LEASE, REBALANCE, USER, http_endpoint
+from strandline_cli.store import summary
+from strandline_cli.store.layout import INTERNAL_LISTENER
+
+if TYPE_CHECKING:
+    from strandline_broker.cluster.model import Object
+    from strandline_broker.cluster.store import ClusterStore
+
+_REBALANCE_FIELDS: Final = ("phase", "message", "moves", "moved", "toCopy", "startTime", "completionTime")
+
+
+class StoreObjects:
+    """The objects of one Cluster. All methods raise StoreError."""
+
+    def __init__(self, store: ClusterStore, cluster: str) -> None:
+        self._store = store
+        self.cluster = cluster
+
+    async def users(self) -> list[dict[str, Any]]:
+        """Return the Users in the store's namespace. A User object contains no password."""
+        return [_user(obj) for obj in await self._list(USER)]
+
+    async def tenants(self) -> list[dict[str, Any]]:
+        """Return each tenant's namespace, prefix, usage and limits."""
+        status = (await self._store.get(CLUSTER, self.cluster)).get("status") or {}
+        return list(status.get("tenants") or ())
+
+    async def rebalances(self) -> list[dict[str, Any]]:
+        """Return all Rebalances, including finished ones and dry runs, without their plans."""
+        return [
+            {
+                "name": obj["metadata"]["name"],
+                "created": obj["metadata"].get("creationTimestamp"),
+                "mode": obj["spec"].get("mode"),
+                "leaving": obj["spec"].get("leavingBrokers") or [],
+                **{name: (obj.get("status") or {}).get(name) for name in _REBALANCE_FIELDS},
+            }
+            for obj in await self._list(REBALANCE)
+        ]
+
+    async def status_urls(self) -> list[str]:
+        """Return the URLs of the running brokers' HTTP ports."""
+        leases = summary.read_leases((await self._store.list(LEASE))[0])
+        own = (lease for lease in leases if lease.held and lease.cluster == self.cluster)
+        endpoints = filter(None, (http_endpoint(lease, INTERNAL_LISTENER) for lease in own))
+        return [
+            f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}" for host, port in endpoints
+        ]
+
+    async def _list(self, kind: str) -> list[Object]:
+        objects, _ = await self._store.list(kind)
+        return [
+            obj
+            for obj in objects
+            if ((obj.get("spec") or {}).get("clusterRef") or {}).get("name") == self.cluster
+        ]
+
+
+def _user(obj: Object) -> dict[str, Any]:
+    spec, status = obj["spec"], obj.get("status") or {}
+    return {
+        "name": obj["metadata"]["name"],
+        "namespace": obj["metadata"].get("namespace"),
+        "username": status.get("username") or spec.get("username") or obj["metadata"]["name"],
+        "authentication": (spec.get("authentication") or {}).get("type")
+        or ("oauth" if spec.get("serviceAccountName") else None),
+        "quotas": spec.get("quotas") or {},
+        "ready": summary.condition(status, "Ready").get("status", "Unknown"),
+        "message": summary.reason(status),
+    }

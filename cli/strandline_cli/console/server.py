@@ -1,0 +1,227 @@
+"""The console's HTTP server: access checks, routes, and limits on concurrent work.
+
+Every request must have a loopback name as its Host, which defeats DNS rebinding, and no foreign Origin. Every request
+under `/v1/` must also have the token in its Authorization header. The console sets no cookie, because browsers send
+cookies to every port of a host, including the ports of other users' programs. There is no access log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import re
+import socket
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+import orjson
+from aiohttp import web
+
+from strandline_broker.cluster.store import StoreError
+from strandline_broker.monitoring import assets
+from strandline_cli.client.connection import NoResponseError, explain, read_headers
+from strandline_cli.console import payloads, records
+
+if TYPE_CHECKING:
+    from strandline_cli.console.objects import StoreObjects
+    from strandline_cli.console.queries import Queries
+    from strandline_cli.console.status import BrokerStatus
+
+_T = TypeVar("_T")
+_Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+MAX_CONNECTIONS: Final = 64
+MAX_SEARCHES: Final = 4
+MAX_QUERIES: Final = 8
+_MAX_BODY_BYTES: Final = 1 << 20
+_MAX_CACHED: Final = 64
+_CACHE_S: Final = 1.0
+_CACHE_FACTOR: Final = 3
+"""A response is cached for this multiple of the time that it took, up to `_MAX_CACHE_S`."""
+_MAX_CACHE_S: Final = 10.0
+_LOOPBACK: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d{1,5})?", re.IGNORECASE)
+_TOPIC: Final = "{name:[A-Za-z0-9._-]{1,249}}"
+
+
+class _BusyError(Exception):
+    """All threads for this kind of request are in use."""
+
+
+class _Workers:
+    """Runs blocking calls on a fixed number of threads, with an equally long queue."""
+
+    def __init__(self, threads: int) -> None:
+        self._executor = ThreadPoolExecutor(threads, thread_name_prefix="console")
+        self._capacity = 2 * threads
+
+    async def run(self, call: Callable[[], _T]) -> _T:
+        """Return the result of `call`. Raises _BusyError."""
+        if not self._capacity:
+            raise _BusyError
+        self._capacity -= 1
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._executor, call)
+        finally:
+            self._capacity += 1
+
+
+class ConsoleServer:
+    """Serves the front end and its data."""
+
+    def __init__(
+        self, token: str, queries: Queries, status: BrokerStatus, objects: StoreObjects | None
+    ) -> None:
+        self._authorization = f"Bearer {token}".encode()
+        self._queries = queries
+        self._status = status
+        self._objects = objects
+        # Separate pools, so that slow searches cannot block the other views.
+        self._query_workers = _Workers(MAX_QUERIES)
+        self._search_workers = _Workers(MAX_SEARCHES)
+        self._cache: OrderedDict[str, asyncio.Task[tuple[bytes, float]]] = OrderedDict()
+
+    def application(self) -> web.Application:
+        """Return the routes. Names of groups are query parameters, because a name such as `..` cannot be in a path."""
+        app = web.Application(client_max_size=_MAX_BODY_BYTES, middlewares=[self._check_access, _map_errors])
+        assets.add_routes(app)
+        queries, run = self._queries, self._query_workers.run
+        cached: dict[str, Callable[[web.Request], Awaitable[Any]]] = {
+            "session": self._session,
+            "overview": self._overview,
+            f"topics/{_TOPIC}": self._topic,
+            "counts": lambda request: run(lambda: queries.record_counts(request.query.getall("topic", []))),
+            "groups": lambda _: run(queries.groups),
+            "group": lambda request: run(lambda: queries.group(request.query.get("name", ""))),
+            "acls": lambda _: run(queries.acls),
+        }
+        if (objects := self._objects) is not None:
+            cached["users"] = lambda _: objects.users()
+            cached["tenants"] = lambda _: objects.tenants()
+            cached["rebalances"] = lambda _: objects.rebalances()
+        for path, build in cached.items():
+            app.router.add_get(f"/v1/{path}", self._cached(build))
+        app.router.add_post(f"/v1/topics/{_TOPIC}/search", self._search)
+        record = f"/v1/topics/{_TOPIC}/records/{{partition:[0-9]{{1,9}}}}/{{offset:[0-9]{{1,18}}}}"
+        app.router.add_get(record, self._record)
+        app.router.add_get(f"{record}/value", self._value)
+        return app
+
+    async def start(self, listener: socket.socket) -> None:
+        """Serve on a listening socket until the process exits."""
+        # A request for the counts of a hundred topics has a long first line.
+        runner = web.AppRunner(
+            self.application(), access_log=None, keepalive_timeout=60, max_line_size=32 << 10
+        )
+        await runner.setup()
+        server = runner.server
+        assert server is not None, "the runner is set up"
+
+        def accept() -> asyncio.BaseProtocol:
+            for oldest in server.connections[: -MAX_CONNECTIONS + 1]:
+                oldest.force_close()
+            return server()
+
+        await asyncio.get_running_loop().create_server(accept, sock=listener)
+
+    @web.middleware
+    async def _check_access(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+        host = request.headers.get("Host", "")
+        if not _LOOPBACK.fullmatch(host):
+            return _error(403, "open the console as 127.0.0.1 or localhost")
+        if request.headers.get("Origin", f"http://{host}") != f"http://{host}":
+            return _error(403, "the console does not accept requests from other sites")
+        is_public = request.path == "/" or request.path.startswith("/web/")
+        given = request.headers.get("Authorization", "").encode(errors="replace")
+        if not is_public and not hmac.compare_digest(given, self._authorization):
+            return _error(401, "the token is missing, or is from an earlier run of the console")
+        return await handler(request)
+
+    def _cached(self, build: Callable[[web.Request], Awaitable[Any]]) -> _Handler:
+        """Return a handler whose concurrent and recent requests for one URL share a response."""
+
+        async def compute(request: web.Request) -> tuple[bytes, float]:
+            began = time.monotonic()
+            body = orjson.dumps(await build(request))
+            now = time.monotonic()
+            return body, now + min(max(_CACHE_S, _CACHE_FACTOR * (now - began)), _MAX_CACHE_S)
+
+        async def handle(request: web.Request) -> web.Response:
+            task = self._cache.pop(request.path_qs, None)
+            if task is None or (task.done() and (task.exception() or task.result()[1] < time.monotonic())):
+                task = asyncio.create_task(compute(request))
+            self._cache[request.path_qs] = task
+            if len(self._cache) > _MAX_CACHED:
+                self._cache.popitem(last=False)
+            return _json((await asyncio.shield(task))[0])
+
+        return handle
+
+    async def _session(self, _: web.Request) -> dict[str, Any]:
+        stored = ["users", "tenants", "rebalances"] if self._objects else []
+        return {"server": "console", "user": self._queries.username, "views": ["records", "acls", *stored]}
+
+    async def _overview(self, _: web.Request) -> dict[str, Any]:
+        overview = await self._query_workers.run(self._queries.overview)
+        if self._objects is not None:
+            overview["cluster"] = self._objects.cluster
+        return await self._status.extend_overview(overview)
+
+    async def _topic(self, request: web.Request) -> dict[str, Any]:
+        topic = await self._query_workers.run(lambda: self._queries.topic(request.match_info["name"]))
+        return await self._status.extend_topic(topic)
+
+    async def _search(self, request: web.Request) -> web.Response:
+        try:
+            body = orjson.loads(await request.read())
+            wanted = records.parse_search(request.match_info["name"], body, time.time_ns() // 1_000_000)
+        except ValueError as error:
+            return _error(400, str(error))
+        page = await self._search_workers.run(lambda: records.search(*self._queries.connect(), wanted))
+        return _json(orjson.dumps(page))
+
+    async def _read_record(self, request: web.Request) -> Any:
+        topic, partition, offset = (request.match_info[name] for name in ("name", "partition", "offset"))
+        return await self._search_workers.run(
+            lambda: records.read_record(*self._queries.connect(), topic, int(partition), int(offset))
+        )
+
+    async def _record(self, request: web.Request) -> web.Response:
+        message = await self._read_record(request)
+        return _json(orjson.dumps(payloads.to_json(message, read_headers(message), payloads.FULL)))
+
+    async def _value(self, request: web.Request) -> web.Response:
+        value = (await self._read_record(request)).value() or b""
+        headers = {**assets.HEADERS, "Content-Disposition": "attachment"}
+        return web.Response(body=value, content_type="application/octet-stream", headers=headers)
+
+
+@web.middleware
+async def _map_errors(request: web.Request, handler: _Handler) -> web.StreamResponse:
+    from confluent_kafka import KafkaException
+
+    try:
+        return await handler(request)
+    except _BusyError:
+        return _error(429, "the console is busy with other requests; close some tabs, or retry")
+    except records.ReadDeniedError as error:
+        return _error(403, error.message)
+    except NoResponseError as error:
+        return _error(504, error.message)
+    except click.ClickException as error:
+        return _error(502, error.message)
+    except KafkaException as error:
+        return _error(502, explain(error.args[0]))
+    except StoreError as error:
+        return _error(502, f"the cluster store cannot be read: {error}")
+
+
+def _json(body: bytes, status: int = 200) -> web.Response:
+    return web.Response(body=body, status=status, content_type="application/json", headers=assets.HEADERS)
+
+
+def _error(status: int, message: str) -> web.Response:
+    return _json(orjson.dumps({"error": message}), status)

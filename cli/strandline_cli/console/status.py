@@ -1,0 +1,122 @@
+"""Adds what only a broker's HTTP port reports (sizes, rates, tiers, conditions and moves) to what Kafka's protocol reports.
+
+Kafka's protocol decides which topics and brokers the console shows. The console works without the HTTP port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import aiohttp
+import orjson
+
+from strandline_broker.cluster.store import StoreError
+
+if TYPE_CHECKING:
+    from strandline_cli.console.objects import StoreObjects
+
+logger = logging.getLogger(__name__)
+
+Json = dict[str, Any]
+_TIMEOUT_S: Final = 3.0
+"""Longer than a broker's own timeout for the other brokers."""
+_RETRY_S: Final = 15.0
+"""Pause after every address has failed, so that an unreachable port does not delay each response."""
+_MAX_BYTES: Final = 64 << 20
+_CLUSTER_FIELDS: Final = (
+    *("cluster", "storeAway", "tiered", "conditions", "conditionsLeftOut"),
+    *("rebalances", "moves", "movesLeftOut"),
+)
+_TIER_FIELDS: Final = ("adding", "volumeStart", "bucketEnd", "volumeBytes", "bucketBytes")
+
+
+class BrokerStatus:
+    """Fetches status from `url`, or else from the brokers in the cluster store."""
+
+    def __init__(self, url: str | None, objects: StoreObjects | None) -> None:
+        self._url = url
+        self._objects = objects
+        self._session = aiohttp.ClientSession()
+        self._candidates: list[str] = []
+        self._retry_at = 0.0
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._session.close()
+
+    async def extend_overview(self, overview: Json) -> Json:
+        """Return an overview with the fields of the broker's `/v1/overview`. `status` reports whether it has them."""
+        found = await self._get("/v1/overview", "topics")
+        if found is None:
+            return {**overview, "status": "unreachable" if self._url or self._objects else "none"}
+        topics = {topic["name"]: topic for topic in found["topics"]}
+        brokers = {broker["id"]: broker for broker in overview["brokers"]}
+        for broker in found["brokers"]:
+            # The addresses from Kafka's protocol are those of the listener that this user connects to.
+            addresses = brokers.get(broker["id"], {}).get("addresses") or broker.get("addresses", [])
+            brokers[broker["id"]] = {**broker, "addresses": addresses}
+        return {
+            **overview,
+            **{name: found[name] for name in _CLUSTER_FIELDS if name in found},
+            "status": "available",
+            "brokers": [brokers[broker_id] for broker_id in sorted(brokers)],
+            "topics": [{**topic, **topics.get(topic["name"], {})} for topic in overview["topics"]],
+        }
+
+    async def extend_topic(self, topic: Json) -> Json:
+        """Return a topic's details with each partition's size and the boundary between bucket and volume."""
+        found = await self._get(f"/v1/topics/{topic['name']}", "partitions") or {"partitions": []}
+        tiers = {
+            partition["partition"]: {name: partition[name] for name in _TIER_FIELDS if name in partition}
+            for partition in found["partitions"]
+        }
+        return {
+            **topic,
+            "partitions": [
+                {**partition, **tiers.get(partition["partition"], {})} for partition in topic["partitions"]
+            ],
+        }
+
+    async def _get(self, path: str, expected_field: str) -> Json | None:
+        """Return the response of the first broker that responds within the timeout, or None."""
+        if not self._candidates and time.monotonic() >= self._retry_at:
+            self._candidates = await self._find_urls()
+        deadline = time.monotonic() + _TIMEOUT_S
+        while self._candidates and time.monotonic() < deadline:
+            url = self._candidates[0]
+            try:
+                return await self._fetch(url + path, expected_field)
+            except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+                logger.debug("%s did not return its status: %r", url, error)
+            self._candidates = [other for other in self._candidates if other != url]
+            self._retry_at = time.monotonic() + _RETRY_S
+        return None
+
+    async def _fetch(self, url: str, expected_field: str) -> Json | None:
+        async with asyncio.timeout(_TIMEOUT_S), self._session.get(url, allow_redirects=False) as response:
+            if response.status == 404:
+                return None
+            response.raise_for_status()
+            body = bytearray()
+            async for piece in response.content.iter_any():
+                body += piece
+                if len(body) > _MAX_BYTES:
+                    raise ValueError("the response is too large")
+        found = orjson.loads(body)
+        if not isinstance(found, dict) or expected_field not in found:
+            raise ValueError("the server is not a broker")
+        return found
+
+    async def _find_urls(self) -> list[str]:
+        if self._url is not None or self._objects is None:
+            return [self._url] if self._url else []
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                return await self._objects.status_urls()
+        except (StoreError, TimeoutError) as error:
+            logger.debug("the brokers' Leases cannot be listed: %r", error)
+            self._retry_at = time.monotonic() + _RETRY_S
+            return []

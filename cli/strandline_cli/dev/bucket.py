@@ -1,0 +1,136 @@
+"""The bucket of a `strandline dev` data directory: which one it has recorded, and whether another may replace it.
+
+`bucket.json` holds the location. A directory inside the data directory is recorded by its relative path, so the data
+directory can be moved or copied. Earlier versions recorded nothing; their bucket is recognized by the cluster's objects.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from strandline_cli.store.layout import DataDir, LayoutError
+from strandline_tiered.bucket_location import BucketLocation
+
+if TYPE_CHECKING:
+    from strandline_cli.dev.processes import Stored
+
+_FORCE = "--force-bucket starts anyway, without the records that are only in the former bucket"
+
+
+def recorded_bucket(layout: DataDir) -> BucketLocation | None:
+    """Return the bucket that a data directory has recorded. Raises LayoutError."""
+    try:
+        record = json.loads(layout.bucket_file.read_bytes())
+        if "directory" in record:
+            return BucketLocation.of(str(layout.path / record["directory"]))
+        return BucketLocation.of(record["bucket"], record.get("endpointUrl"))
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise LayoutError(
+            f"{layout.bucket_file} cannot be read: {error}; remove that file, and name the bucket with --bucket"
+        ) from error
+
+
+def record_bucket(layout: DataDir, location: BucketLocation) -> None:
+    """Record the bucket durably. The data directory must be locked. Raises LayoutError."""
+    record: dict[str, str | None] = {"bucket": location.bucket, "endpointUrl": location.endpoint_url}
+    temporary = layout.bucket_file.with_suffix(".tmp")
+    try:
+        if (directory := location.directory) is not None:
+            directory.mkdir(parents=True, exist_ok=True)
+            record = {"directory": str(_relative_to(layout, directory))}
+        with temporary.open("w", encoding="utf-8") as file:
+            file.write(f"{json.dumps(record)}\n")
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(layout.bucket_file)
+    except OSError as error:
+        raise LayoutError(
+            f"{error.filename or layout.bucket_file} cannot be written: {error.strerror}"
+        ) from error
+
+
+def _relative_to(layout: DataDir, directory: Path) -> Path:
+    for root, path in ((layout.path, directory), (layout.path.resolve(), directory.resolve())):
+        if path.is_relative_to(root):
+            return path.relative_to(root)
+    return directory
+
+
+def choose_bucket(
+    layout: DataDir, given: BucketLocation | None, stored: Stored, *, force: bool, access: Mapping[str, Any]
+) -> BucketLocation:
+    """Return the bucket to start with, and record it. Raises LayoutError if it is not the cluster's bucket.
+
+    `given` is the bucket on the command line, and `access` are further arguments of `open_bucket`.
+    """
+    recorded = recorded_bucket(layout)
+    default = BucketLocation.of(str(layout.bucket_dir))
+    known = recorded or _bucket_in_spec(stored.tiering)
+    if known is not None and known.endpoint_url and given == BucketLocation(known.bucket):
+        given = known  # The endpoint need not be repeated.
+    chosen = given or known or default
+    if stored.cluster_id and not force:
+        if chosen != known:
+            _check_move(layout, recorded, chosen, stored.cluster_id, access)
+        elif chosen != default and chosen.directory is not None and not os.path.lexists(chosen.directory):
+            raise LayoutError(
+                f"the bucket of {layout.path} is {chosen}, which does not exist. Mount it, or name its new location with "
+                f"--bucket; {_FORCE}"
+            )
+    # Without a record, the default directory is used but not recorded. Its objects do not prove that it is the right
+    # bucket, because an earlier version also wrote there when --bucket was forgotten.
+    if stored.cluster_id and given is None and known is None and not force:
+        click.echo(
+            f"{layout.path} has no record of its bucket, so {chosen} is used; start once with --bucket to confirm that "
+            "or to name the right one",
+            err=True,
+        )
+    elif chosen != recorded:
+        if stored.cluster_id:
+            from strandline_cli.dev.repair import recover_empty_partitions
+
+            recover_empty_partitions(layout)
+            click.echo(f"the bucket of {layout.path} is {chosen} from now on", err=True)
+        record_bucket(layout, chosen)
+    return chosen
+
+
+def _bucket_in_spec(tiering: Mapping[str, str]) -> BucketLocation | None:
+    """Return the S3 bucket that the Cluster names. For a directory the Cluster has only a placeholder."""
+    if tiering.get("bucket", "directory") == "directory":
+        return None
+    return BucketLocation.of(
+        f"s3://{tiering['bucket']}/{tiering.get('prefix', '')}", tiering.get("endpointUrl")
+    )
+
+
+def _check_move(
+    layout: DataDir,
+    old: BucketLocation | None,
+    new: BucketLocation,
+    cluster_id: str,
+    access: Mapping[str, Any],
+) -> None:
+    import asyncio
+    from uuid import UUID
+
+    from strandline_tiered.bucket_move import move_problem
+
+    problem = asyncio.run(move_problem(old, new, UUID(cluster_id), **access))
+    if problem and old is None:
+        raise LayoutError(
+            f"{problem}. Name the bucket that {layout.path} was used with: --bucket BUCKET; {_FORCE}"
+        )
+    if problem:
+        raise LayoutError(
+            f"the bucket of {layout.path} is {old}, and {problem}. Start without --bucket, or copy the whole bucket to "
+            f"the new location first; {_FORCE}"
+        )

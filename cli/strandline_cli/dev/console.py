@@ -1,0 +1,96 @@
+"""Starts `strandline console` for `strandline dev` when the first browser connects.
+
+Until then the supervisor holds only a listening socket. The console is a separate process, so that record searches cannot
+delay the controller. The token reaches it through a pipe, because other users can see a process's arguments.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import sys
+from typing import TYPE_CHECKING, Final
+
+from strandline_cli.console import address
+
+if TYPE_CHECKING:
+    from strandline_cli.store.layout import DataDir
+
+PORT_OFFSET: Final = 2000
+_RESTART_PAUSE_S: Final = 2.0
+
+
+class DevConsole:
+    """The console of one supervisor."""
+
+    def __init__(self, layout: DataDir, kafka_port: int) -> None:
+        self._layout = layout
+        self._port = kafka_port + PORT_OFFSET if kafka_port else 0
+        self._token = address.new_token()
+        self._listener: socket.socket | None = None
+
+    def listen(self) -> str:
+        """Open the socket, write the URL to its file, and return the line that tells the user where the console is."""
+        path = self._layout.console_file
+        try:
+            self._listener = address.listen(self._port, or_any=True)
+            url = address.url_of(self._listener, self._token)
+            path.unlink(missing_ok=True)
+            with open(
+                os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
+            ) as file:
+                file.write(f"{url}\n")
+        except OSError as error:
+            return f"warning: the console is not available ({error}); start it with: strandline console"
+        # Output that is not a terminal usually ends up in a log.
+        return f"browse records at {url if sys.stderr.isatty() else f'the URL in {path}'}"
+
+    async def run(self) -> None:
+        """Start the console whenever a connection is waiting and no console is running, until cancelled."""
+        if self._listener is None:
+            return
+        try:
+            while True:
+                await _wait_for_connection(self._listener)
+                await self._run_process(self._listener.fileno())
+                await asyncio.sleep(_RESTART_PAUSE_S)
+        except asyncio.CancelledError:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close the socket and remove the file with the URL."""
+        if self._listener is not None:
+            self._listener.close()
+        with contextlib.suppress(OSError):
+            self._layout.console_file.unlink()
+
+    async def _run_process(self, socket_fd: int) -> None:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "strandline_cli", "console"),
+            *("--data-dir", str(self._layout.path), "--socket-fd", str(socket_fd)),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.DEVNULL,
+            pass_fds=[socket_fd],
+            start_new_session=True,
+        )
+        assert process.stdin is not None, "it is a pipe"
+        try:
+            process.stdin.write(f"{self._token}\n".encode())
+            await process.wait()
+        finally:
+            process.stdin.close()
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+
+async def _wait_for_connection(listener: socket.socket) -> None:
+    loop, waiting = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener, waiting.set)
+    try:
+        await waiting.wait()
+    finally:
+        loop.remove_reader(listener)

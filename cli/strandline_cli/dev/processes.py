@@ -1,0 +1,579 @@
+"""Configures, starts and supervises the broker processes of `strandline dev`.
+
+Processes are started without asyncio, before the slow imports, and `Supervisor` monitors them afterwards. Restarts use
+a kubelet's backoff with shorter delays: the first is immediate, and then the delay doubles from 0.5 s to 10 s. The
+backoff resets after a process has run for 10 s.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import logging
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from strandline_cli.dev import SUPERVISOR_VARIABLE
+from strandline_cli.store.layout import (
+    CLUSTER_NAME,
+    INTERNAL_LISTENER,
+    DataDir,
+    LayoutError,
+    choose_ports,
+)
+from strandline_tiered.bucket_location import S3_SCHEME
+
+if TYPE_CHECKING:
+    import asyncio
+
+logger = logging.getLogger(__name__)
+
+DEFAULT_BROKERS = 3
+# System call numbers, which are the same on all architectures.
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+# Broker defaults for a single machine. New topics get three replicas if there are enough brokers. A group's first
+# rebalance is not delayed, as in Kafka's sample configuration. Inter-broker traffic uses only the loopback interface, so
+# encryption would waste CPU time.
+DEV_DEFAULTS = {
+    "STRANDLINE_DEFAULT_REPLICATION_FACTOR": "3",
+    "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
+    "STRANDLINE_INTER_BROKER_ENCRYPTION": "false",
+}
+# Settings that `--config` must not override, with the option that controls each.
+RESERVED_SETTINGS = {
+    "broker_id": "--brokers",
+    "cluster_name": "the cluster store, which keeps the cluster's name",
+    "cluster_id": "the controller, which assigns it once",
+    "data_dir": "--data-dir",
+    "store": "--data-dir",
+    "listeners": "--host, --port and --listener",
+    "advertised_listeners": "--advertise",
+    "inter_broker_listener_name": "strandline dev, which always uses INTERNAL",
+    "inter_broker_token_file": "--data-dir",
+    "http_host": "--host",
+    "http_port": "--port",
+    "flush": "--flush",
+    "tiering_bucket": "--bucket",
+    "tiering_endpoint_url": "--endpoint-url",
+    "tiering_force_bucket": "--force-bucket",
+    "rack": "--racks",
+    "broker_rack": "--racks",
+}
+
+# Restart backoff: the first delay, the maximum delay, and the uptime that resets the backoff.
+FIRST_DELAY_S = 0.5
+LONGEST_DELAY_S = 10.0
+STABLE_AFTER_S = 10.0
+# How long to wait for an orphaned broker to exit after each signal.
+ORPHAN_STOP_TIMEOUT_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class DevOptions:
+    """The options of `strandline dev`.
+
+    `brokers` is None if the cluster keeps its size. `ports` has the (Kafka port, HTTP port) of each initial broker.
+    `port` and `kafka_port` are the base ports from which brokers that are added later derive theirs.
+    """
+
+    brokers: int | None
+    host: str
+    advertise: str
+    data_dir: DataDir
+    manifests: Path | None
+    flush: str
+    listeners: tuple[str, ...]
+    assignments: tuple[str, ...]
+    plain: bool
+    ports: list[tuple[int, int]]
+    racks: tuple[str, ...] = ()
+    bucket: str = ""
+    """The brokers' `tiering_bucket` setting: `s3://NAME[/PREFIX]` or `dir:PATH`."""
+    endpoint_url: str | None = None
+    cluster: str = CLUSTER_NAME
+    kafka_host: str | None = None
+    """Host of the PLAINTEXT listener, if it differs from `host`."""
+    port: int = 0
+    kafka_port: int | None = None
+    reserved_ports: dict[int, contextlib.ExitStack] = field(default_factory=dict)
+    """The sockets that keep each broker's ports bound: see `choose_ports`."""
+
+    @property
+    def tiering(self) -> dict[str, str]:
+        """The Cluster's `spec.tiering`. A directory bucket has only a placeholder name."""
+        if not self.bucket.startswith(S3_SCHEME):
+            return {"bucket": "directory"}
+        name, _, prefix = self.bucket.removeprefix(S3_SCHEME).partition("/")
+        parts = {"bucket": name, "prefix": prefix.strip("/"), "endpointUrl": self.endpoint_url or ""}
+        return {key: value for key, value in parts.items() if value}
+
+
+def make_processes(options: DevOptions) -> list[BrokerProcess]:
+    """Return the initial broker processes, without starting them."""
+    return [make_process(options, broker_id, ports) for broker_id, ports in enumerate(options.ports)]
+
+
+def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
+    """Return an additional broker process, without starting it. Raises LayoutError if its ports are in use."""
+    kafka_host = options.host if options.kafka_host is None else options.kafka_host
+    kafka_port = options.port if options.kafka_port is None else options.kafka_port
+    (ports,) = choose_ports(
+        options.host,
+        options.port,
+        1,
+        (kafka_host, kafka_port),
+        first=broker_id,
+        reserved=options.reserved_ports,
+    )
+    return make_process(options, broker_id, ports)
+
+
+def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) -> BrokerProcess:
+    """Return a broker process, without starting it. `ports` is (Kafka port, HTTP port)."""
+    kafka, http = ports
+    # The user's environment and --config override the defaults.
+    environment = {**DEV_DEFAULTS, **os.environ, SUPERVISOR_VARIABLE: str(os.getpid())}
+    kafka_host = options.host if options.kafka_host is None else options.kafka_host
+    directory = options.data_dir.broker_dir(broker_id)
+    more = "".join(f",{listener_of(listener, broker_id)}" for listener in options.listeners)
+    address = f"{_bracketed(options.advertise)}:{kafka}"
+    assignments = [
+        f"broker_id={broker_id}",
+        f"cluster_name={options.cluster}",
+        f"data_dir={directory / 'data'}",
+        f"store=sqlite:{options.data_dir.store_file}",
+        f"listeners=PLAINTEXT://{_bracketed(kafka_host)}:{kafka}{more},{INTERNAL_LISTENER}://127.0.0.1:0",
+        f"advertised_listeners=PLAINTEXT://{address}{more}",
+        f"inter_broker_listener_name={INTERNAL_LISTENER}",
+        f"inter_broker_token_file={options.data_dir.token_file}",
+        f"http_host={options.host or '0.0.0.0'}",  # noqa: S104 - the user's choice
+        f"http_port={http}",
+        f"flush={options.flush}",
+        f"tiering_bucket={options.bucket}",
+        # `choose_bucket` has checked the bucket. A broker would mistake a copied data directory for an outdated bucket.
+        "tiering_force_bucket=true",
+        # The disk is shared with other programs and usually with the bucket, so uploads cannot relieve it.
+        "tiering_disk_throttle_percent=100",
+        "tiering_disk_refuse_percent=100",
+        *([f"tiering_endpoint_url={options.endpoint_url}"] if options.endpoint_url else []),
+        *([f"rack={options.racks[broker_id % len(options.racks)]}"] if options.racks else []),
+        *broker_settings(options.assignments),
+    ]
+    command = broker_command(assignments)
+    return BrokerProcess(broker_id, command, options.data_dir, environment, address)
+
+
+def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
+    """Return the arguments of `open_bucket` that brokers get from `--config` or the environment."""
+    pairs = (assignment.partition("=") for assignment in assignments)
+    given = {normalize_key(key): value.strip() for key, _, value in pairs}
+    access: dict[str, Any] = {
+        name: given.get(f"tiering_{name}") or os.environ.get(f"STRANDLINE_TIERING_{name.upper()}") or None
+        for name in ("region", "ca_file", "credentials_directory", "path_style")
+    }
+    return access | {"path_style": {"true": True, "false": False}.get(str(access["path_style"]).lower())}
+
+
+def racks_of(text: str) -> tuple[str, ...]:
+    """Parse `--racks`. Raises UsageError for an empty rack name."""
+    racks = tuple(rack.strip() for rack in text.split(",")) if text.strip() else ()
+    if "" in racks:
+        raise click.UsageError(f"--racks {text}: a rack name is empty")
+    return racks
+
+
+def listener_of(listener: str, broker_id: int) -> str:
+    """Return a `--listener` value for one broker, with the broker id added to the port."""
+    address, _, port = listener.rpartition(":")
+    return f"{address}:{int(port) + broker_id}"
+
+
+def broker_settings(assignments: tuple[str, ...]) -> list[str]:
+    """Return the `key=value` assignments that are broker settings rather than topic defaults."""
+    if not assignments:
+        return []
+    topics = topic_defaults(assignments)
+    return [
+        a
+        for a in assignments
+        if normalize_key(a.partition("=")[0]) not in {normalize_key(key) for key in topics}
+    ]
+
+
+def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
+    """Return the assignments that belong in the Cluster's spec.config, such as topic defaults."""
+    if not assignments:
+        return {}
+    from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
+    from strandline_broker.cluster.topic_config import TOPIC_CONFIGS
+
+    known = {normalize_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
+    pairs = (assignment.partition("=") for assignment in assignments)
+    return {known[normalize_key(key)]: value for key, _, value in pairs if normalize_key(key) in known}
+
+
+class Stored(NamedTuple):
+    """The stored state of a cluster, read before any broker starts.
+
+    `brokers` is the number of brokers to start. `incarnations` come from the Leases and are known to have exited. They
+    must be read before the first broker starts, because a running incarnation that was listed here could never become a
+    leader.
+
+    `cluster_id` is empty until the cluster has partitions. `tiering` is the Cluster's `spec.tiering`.
+    `scale_down_problem` explains why the requested number of brokers is too low; the cluster then keeps its size.
+    """
+
+    cluster: str
+    brokers: int
+    incarnations: dict[int, str]
+    cluster_id: str = ""
+    tiering: Mapping[str, str] = MappingProxyType({})
+    scale_down_problem: str = ""
+    scale_down_warning: str = ""
+
+
+def read_stored(layout: DataDir, wanted: int | None) -> Stored:
+    """Read the store, if it exists. `wanted` is the requested number of brokers, or None to keep the current number.
+
+    Brokers that are being removed are started too, because they must be drained first. Raises LayoutError.
+    """
+    if not layout.store_file.exists():
+        return Stored(CLUSTER_NAME, wanted or DEFAULT_BROKERS, {})
+    import asyncio
+
+    from strandline_broker.cluster.model import LEASE
+    from strandline_broker.cluster.sqlite_store import SqliteStore
+    from strandline_broker.cluster.store import StoreError
+    from strandline_cli.store.scale_check import (
+        brokers_with_replicas,
+        scale_down_problem,
+        scale_down_warning,
+    )
+    from strandline_cli.store.stored_cluster import read_world
+    from strandline_cli.store.summary import read_leases
+    from strandline_operator.controller.scaling import broker_count
+
+    async def read() -> Stored:
+        store = SqliteStore(layout.store_file)
+        try:
+            world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
+            leases = read_leases((await store.list(LEASE))[0])
+        finally:
+            await store.close()
+        cluster, problem, warning = world.cluster, "", ""
+        if cluster is not None and wanted:
+            problem = scale_down_problem(world, replace(cluster, replicas=wanted))
+            warning = scale_down_warning(world, replace(cluster, replicas=wanted))
+        kept = cluster.replicas if cluster is not None else DEFAULT_BROKERS
+        # A restore places replicas on brokers that have no Lease yet.
+        known = 1 + max(
+            (*(lease.broker_id for lease in leases), *brokers_with_replicas(world.sets)), default=-1
+        )
+        return Stored(
+            world.cluster_name,
+            broker_count(world.state, wanted if wanted and not problem else kept, known),
+            {lease.broker_id: lease.incarnation for lease in leases},
+            world.state.cluster_id if world.state is not None and world.sets else "",
+            (cluster.spec.get("tiering") if cluster is not None else None) or {},
+            problem,
+            warning,
+        )
+
+    try:
+        return asyncio.run(read())
+    except StoreError as error:
+        raise LayoutError(f"{layout.store_file} cannot be read: {error}") from error
+
+
+def normalize_key(key: str) -> str:
+    """Normalize a setting's name. Users may write it with dots, dashes or capitals."""
+    return key.strip().lower().replace(".", "_").replace("-", "_")
+
+
+def _bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
+
+
+class Restarts:
+    """Computes the restart backoff of one process."""
+
+    __slots__ = ("failures",)
+
+    def __init__(self) -> None:
+        self.failures = 0
+
+    def delay_s(self, ran_s: float) -> float:
+        """Return the restart delay for a process that exited after running for `ran_s`."""
+        self.failures = 1 if ran_s >= STABLE_AFTER_S else self.failures + 1
+        if self.failures == 1:
+            return 0.0
+        return min(LONGEST_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.failures - 2, 16))
+
+
+class BrokerProcess:
+    """A broker's command line and its current process, if any."""
+
+    def __init__(
+        self,
+        broker_id: int,
+        command: Sequence[str],
+        data_dir: DataDir,
+        environment: dict[str, str],
+        address: str,
+    ) -> None:
+        """`address` is what Kafka clients connect to."""
+        self.broker_id = broker_id
+        self.address = address
+        self.command = list(command)
+        self.data_dir = data_dir
+        self.environment = environment
+        self.restarts = Restarts()
+        self.pid: int | None = None
+        self.pidfd = -1
+        self.started_at = 0.0
+        # True once the broker is being removed. It is then not restarted.
+        self.ending = False
+
+    def start(self) -> None:
+        """Start the process outside this process group, so that Ctrl-C reaches only the supervisor."""
+        assert self.pid is None, "one process at a time"
+        self.data_dir.broker_dir(self.broker_id).mkdir(exist_ok=True)
+        log_fd = self.data_dir.open_log(self.broker_id)
+        try:
+            self.pid = _spawn(self.command, self.environment, log_fd)
+        finally:
+            os.close(log_fd)
+        self.pidfd = _system_call(_PIDFD_OPEN, self.pid, 0)
+        self.started_at = time.monotonic()
+        try:
+            _write_atomically(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
+        except OSError as error:
+            # The process is already running, so raising here would leave it unsupervised.
+            logger.warning("cannot write the pid file of broker %d: %s", self.broker_id, error)
+
+    def signal(self, number: int) -> None:
+        """Send a signal to the process, if it still runs."""
+        if self.pid is not None:
+            with contextlib.suppress(ProcessLookupError):
+                _send_signal(self.pidfd, number)
+
+    def reap(self) -> int:
+        """Reap the exited process and return its exit code, or the negated number of the signal that killed it."""
+        assert self.pid is not None
+        _, status = os.waitpid(self.pid, 0)
+        os.close(self.pidfd)
+        self.pid, self.pidfd = None, -1
+        self.data_dir.pid_file(self.broker_id).unlink(missing_ok=True)
+        return os.waitstatus_to_exitcode(status)
+
+
+class Supervisor:
+    """Restarts broker processes until it is stopped. All methods must run on one event loop.
+
+    `on_exit(process, exit code, uptime in seconds)` returns whether to restart the process. `on_gone(process)` is
+    called when a process that was passed to `end` has exited and has been removed from `processes`.
+    """
+
+    def __init__(
+        self,
+        processes: Sequence[BrokerProcess],
+        loop: asyncio.AbstractEventLoop,
+        on_exit: Callable[[BrokerProcess, int, float], bool],
+        on_gone: Callable[[BrokerProcess], None],
+    ) -> None:
+        self.processes = list(processes)
+        self._loop = loop
+        self._on_exit = on_exit
+        self._on_gone = on_gone
+        self._stopping = False
+        self._timers: dict[int, asyncio.TimerHandle] = {}
+        self._all_exited = loop.create_future()
+        for process in self.processes:
+            if process.pid is not None:
+                loop.add_reader(process.pidfd, self._handle_exit, process)
+
+    def _handle_exit(self, process: BrokerProcess) -> None:
+        self._loop.remove_reader(process.pidfd)
+        ran_s = time.monotonic() - process.started_at
+        code = process.reap()
+        restart = self._on_exit(process, code, ran_s) and not self._stopping
+        if process.ending:
+            self._forget(process)
+        elif restart:
+            delay_s = process.restarts.delay_s(ran_s)
+            self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
+        self._check_all_exited()
+
+    def add(self, process: BrokerProcess) -> None:
+        """Start one more broker and keep it running."""
+        self.processes.append(process)
+        self._restart(process)
+
+    def end(self, process: BrokerProcess, deadline_s: float) -> None:
+        """Stop a broker permanently, and kill it if it is still running at the deadline. Repeated calls have no effect."""
+        if process.ending:
+            return
+        process.ending = True
+        if process.pid is None:
+            if (timer := self._timers.pop(process.broker_id, None)) is not None:
+                timer.cancel()
+            self._forget(process)
+            return
+        process.signal(signal.SIGTERM)
+        self._loop.call_later(deadline_s, process.signal, signal.SIGKILL)
+
+    def _forget(self, process: BrokerProcess) -> None:
+        self.processes.remove(process)
+        self._on_gone(process)
+
+    def _restart(self, process: BrokerProcess) -> None:
+        self._timers.pop(process.broker_id, None)
+        if self._stopping:
+            return
+        try:
+            process.start()
+        except OSError as error:
+            # The cause, usually a full disk, may be temporary.
+            delay_s = process.restarts.delay_s(0.0)
+            logger.error(
+                "broker %d cannot be started, retrying in %.1f s: %s", process.broker_id, delay_s, error
+            )
+            self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
+            return
+        self._loop.add_reader(process.pidfd, self._handle_exit, process)
+
+    def _check_all_exited(self) -> None:
+        idle = all(process.pid is None for process in self.processes)
+        if self._stopping and idle and not self._all_exited.done():
+            self._all_exited.set_result(None)
+
+    async def stop(self, deadline_s: float) -> list[int]:
+        """Stop all processes, and kill those still running at the deadline. Returns the ids of the killed brokers."""
+        import asyncio
+
+        self.begin_stop()
+        killed: list[int] = []
+        try:
+            async with asyncio.timeout(deadline_s):
+                await asyncio.shield(self._all_exited)
+        except TimeoutError:
+            killed = [process.broker_id for process in self.processes if process.pid is not None]
+            self.kill()
+            await self._all_exited
+        return killed
+
+    def begin_stop(self) -> None:
+        """Send SIGTERM to all processes and restart none from now on."""
+        self._stopping = True
+        for timer in self._timers.values():
+            timer.cancel()
+        self._timers.clear()
+        for process in self.processes:
+            process.signal(signal.SIGTERM)
+        self._check_all_exited()
+
+    def kill(self) -> None:
+        """Send SIGKILL to all processes."""
+        for process in self.processes:
+            process.signal(signal.SIGKILL)
+
+
+def broker_command(assignments: Sequence[str]) -> list[str]:
+    """Return the command line of a broker with these `key=value` settings."""
+    command = [sys.executable, "-m", "strandline_cli", "broker"]
+    for assignment in assignments:
+        command += ["--set", assignment]
+    return command
+
+
+def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
+    """Stop brokers that outlived their supervisor. The caller must hold the data directory's lock."""
+    for broker_id in data_dir.broker_ids():
+        try:
+            pid = int(data_dir.pid_file(broker_id).read_text())
+        except (OSError, ValueError):
+            continue
+        if _is_broker_of(pid, data_dir.broker_dir(broker_id)):
+            note(f"broker {broker_id} (pid {pid}) outlived its supervisor; stopping it")
+            _stop_process(pid)
+        data_dir.pid_file(broker_id).unlink(missing_ok=True)
+
+
+def _is_broker_of(pid: int, directory: Path) -> bool:
+    """Return whether the process's command line contains `directory`. The pid alone may have been reused."""
+    try:
+        command = Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+    return f"{directory}{os.sep}".encode() in command
+
+
+def _stop_process(pid: int) -> None:
+    import select
+
+    try:
+        pidfd = _system_call(_PIDFD_OPEN, pid, 0)
+    except ProcessLookupError:
+        return
+    try:
+        _send_signal(pidfd, signal.SIGTERM)
+        if not select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)[0]:
+            _send_signal(pidfd, signal.SIGKILL)
+            select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)
+    except ProcessLookupError:
+        pass
+    finally:
+        os.close(pidfd)
+
+
+# Portable Python builds, such as conda's, lack the features of newer C libraries, so these helpers do not rely on them.
+
+
+def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> int:
+    """Start a process in a session of its own, or at least in a process group; return its id. Raises OSError."""
+    spawn = partial(
+        os.posix_spawn,
+        command[0],
+        list(command),
+        environment,
+        file_actions=[
+            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            (os.POSIX_SPAWN_DUP2, log_fd, 1),
+            (os.POSIX_SPAWN_DUP2, log_fd, 2),
+        ],
+        setsigdef=[signal.SIGINT, signal.SIGTERM, signal.SIGPIPE],
+    )
+    try:
+        return spawn(setsid=True)
+    except NotImplementedError:
+        return spawn(setpgroup=0)
+
+
+def _send_signal(pidfd: int, number: int) -> None:
+    """Send a signal through a pidfd. Raises ProcessLookupError."""
+    _system_call(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def _system_call(number: int, *arguments: int) -> int:
+    """Make a Linux system call and return its result. Raises OSError."""
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (number, *arguments)))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
+
+def _write_atomically(path: Path, text: str) -> None:
+    """Replace a file atomically."""
+    temporary = path.with_suffix(".tmp")
+    temporary.write_text(text)
+    temporary.replace(path)

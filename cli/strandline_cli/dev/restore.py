@@ -1,0 +1,56 @@
+"""Runs the restore of `spec.bootstrap` inside `strandline dev`, where Kubernetes would start the restore pod."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+from strandline_broker.cluster.store import ClusterStore
+from strandline_cli.commands.tier_bootstrap import open_source
+from strandline_cli.commands.tier_restore import any_broker_volume
+from strandline_cli.dev.processes import DevOptions, bucket_access, normalize_key
+from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cli.restore.source import StalledError
+from strandline_cli.store.layout import LayoutError
+from strandline_tiered.bucket_location import DIRECTORY_SCHEME
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.open_store import open_bucket
+
+
+async def restore(options: DevOptions, store: ClusterStore) -> None:
+    """Return when the cluster no longer waits for a restore. The brokers wait for the same. Raises LayoutError."""
+    access = bucket_access(options.assignments)
+    if (volume := any_broker_volume(options.data_dir)) is not None:
+        raise LayoutError(
+            f"{volume} has the data of an earlier cluster, which may be newer than the bucket. Use a new --data-dir"
+        )
+
+    def open_s3_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
+        if options.bucket.startswith(DIRECTORY_SCHEME) and source["bucket"] == options.tiering["bucket"]:
+            raise StalledError(
+                "InvalidSource", "this cluster's bucket is a directory, so set spec.bootstrap.source.bucket"
+            )
+        return open_source(
+            source, credentials_directory=access.get("credentials_directory"), ca_file=access.get("ca_file")
+        )
+
+    settings = {
+        normalize_key(key): value.strip()
+        for key, _, value in (one.partition("=") for one in options.assignments)
+    }
+    bucket = open_bucket(
+        options.bucket.removeprefix(DIRECTORY_SCHEME), endpoint_url=options.endpoint_url, **access
+    ).store
+    platform = Platform(
+        store,
+        bucket,
+        open_s3_source,
+        now_ms=lambda: time.time_ns() // 1_000_000,
+        has_authorizer=bool(settings.get("authorizer_class_name")),
+    )
+    try:
+        await run_restore(platform, options.cluster)
+    finally:
+        await bucket.close()

@@ -1,0 +1,519 @@
+"""The running `strandline dev`: controllers, the manifests directory, broker processes, signals and the live table.
+
+`dev` starts the broker processes first and imports this module while they recover their logs.
+
+The processes follow `Cluster.spec.replicas` like the pods of a StatefulSet. A new broker starts at once, and a leaving
+broker runs until `may_remove` allows it to stop. Its directory stays. It holds no partition and may be deleted, and the
+broker reuses it if it returns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import signal
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    BrokerPhase,
+    http_endpoint,
+    new_object,
+)
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
+from strandline_broker.cluster.view import Change, ClusterView
+from strandline_broker.config.listeners import parse_protocol_map
+from strandline_broker.seams.collector import raise_gc_threshold
+from strandline_broker.tasks import Tasks
+from strandline_cli.dev.console import DevConsole
+from strandline_cli.dev.processes import (
+    STABLE_AFTER_S,
+    BrokerProcess,
+    DevOptions,
+    Supervisor,
+    make_next_process,
+    normalize_key,
+    topic_defaults,
+)
+from strandline_cli.output import printable
+from strandline_cli.store import summary
+from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
+from strandline_cli.store.namespaces import keep_rejecting_outsiders
+from strandline_cli.store.passwords import FolderPasswords, login_connection
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.manager import Environment, build_controllers
+from strandline_operator.controller.scaling import broker_count, may_remove
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from rich.console import RenderableType
+    from rich.table import Table
+
+    from strandline_broker.cluster.model import PartitionSet
+
+# The live table.
+REFRESH_S = 1.0
+_MAX_TOPICS = 20
+_TOPIC_COLUMNS = ("TOPIC", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE", "REASON")
+
+# The supervisor.
+STOP_DEADLINE_S = 20.0
+# A local store handles more writes than an API server, so sizes are polled more often.
+TIERS_INTERVAL_S = 10.0
+# The delay after a new broker could not be started, most likely because its port is in use.
+START_RETRY_S = 5.0
+# Before the cluster is first ready, this many quick exits in a row mean that a restart will not help.
+MAX_FAILED_STARTS = 3
+RESERVE_INTERVAL_S = 60.0
+_USAGE_ERROR = 2
+
+
+class DevSession:
+    """One run of the supervisor."""
+
+    def __init__(
+        self, options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]
+    ) -> None:
+        self._options = options
+        self._former = dict(former)
+        self._loop = asyncio.get_running_loop()
+        self._end = asyncio.Event()
+        self._failure: str | None = None
+        self._ready = False
+        # The brokers that were running at the last `ready` line.
+        self._announced: list[int] = []
+        # Why the last start of a new broker failed.
+        self._start_error = ""
+        # Set when the number of brokers may have to change.
+        self._scale = asyncio.Event()
+        self._failed_starts: dict[int, int] = {}
+        self._background = Tasks(self._loop)
+        self.store = SqliteStore(options.data_dir.store_file)
+        protocols = _protocols_of(options.assignments)
+        environment = Environment(
+            self.store,
+            self._notify,
+            FolderPasswords(options.data_dir.users_dir),
+            lambda cluster: login_connection(options.listeners, protocols, cluster.replicas),
+            lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
+            auto_create_topics=True,
+            poll_interval_s=TIERS_INTERVAL_S,
+            open_store=self.store.in_namespace,
+        )
+        self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
+        self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
+        # The live table replaces this function, so that lines appear above the table.
+        self.note: Callable[[str], None] = _to_standard_error
+
+    async def run(self) -> int:
+        """Run until a signal or a failure; return the exit code."""
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            self._loop.add_signal_handler(number, self._on_signal)
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            await self._ensure_cluster()
+            # The controller decides about a restore in its first pass, so it must see the Cluster's manifest.
+            applied = await self._apply_manifests()
+            self.controller.expect_restarts(self._former)
+            for run in self._controller_tasks.values():
+                self._background.keep(run)
+            self._background.keep(self._follow_replicas)
+            self._background.keep(self._reject_outsiders)
+            tasks.append(asyncio.create_task(self._get_ready(applied), name="get-ready"))
+            tasks[0].add_done_callback(self._task_ended)
+            await self._end.wait()
+        except StoreError as error:
+            self._failure = f"the cluster store {self._options.data_dir.store_file} cannot be used: {error}"
+        finally:
+            # The controllers stop first, because no broker could take over leaderships during the shutdown.
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._background.cancel()
+            await self._stop_brokers()
+            await self.store.close()
+        if self._failure is not None:
+            click.echo(f"Error: {self._failure}", err=True)
+            return 1
+        return 0
+
+    async def _reject_outsiders(self) -> None:
+        await keep_rejecting_outsiders(self.store, self.controller.view)
+
+    async def _stop_brokers(self) -> None:
+        killed = await self.supervisor.stop(STOP_DEADLINE_S)
+        for broker_id in killed:
+            self.note(f"broker {broker_id} did not stop within {STOP_DEADLINE_S:.0f} s and was killed")
+
+    def _on_signal(self) -> None:
+        if self._end.is_set():
+            self.note("stopping immediately")
+            self.supervisor.kill()
+        self._end.set()
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() or self._end.is_set():
+            return
+        error = task.exception()
+        if error is not None:
+            logging.getLogger(__name__).error("%s failed", task.get_name(), exc_info=error)
+            self._fail(f"{task.get_name()} failed: {error}")
+
+    def _fail(self, reason: str) -> None:
+        if self._failure is None:
+            self._failure = reason
+        self._end.set()
+
+    async def _ensure_cluster(self) -> None:
+        """Create or update the Cluster object. Command-line options take precedence."""
+        name = self._options.cluster
+        brokers = self._options.brokers
+        given = {"flush": self._options.flush, **({"replicas": brokers} if brokers is not None else {})}
+        defaults = topic_defaults(self._options.assignments)
+        while True:
+            try:
+                old = await self.store.get(CLUSTER, name)
+            except NotFound:
+                tiering = self._options.tiering
+                count = len(self.supervisor.processes)
+                spec = {
+                    "replicas": count,
+                    "kafkaAdmin": "All",
+                    "deletionPolicy": "Retain",
+                    "tiering": tiering,
+                    **given,
+                }
+                if defaults:
+                    spec["config"] = defaults
+                if (await self.store.list(ACCESS_RULES))[0]:
+                    spec["authorization"] = {"type": "simple"}
+                    self.note(
+                        f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+                    )
+                with contextlib.suppress(AlreadyExists):
+                    await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
+                    return
+                continue
+            spec = {**old["spec"], "tiering": self._options.tiering, **given}
+            if defaults:
+                spec["config"] = {**(old["spec"].get("config") or {}), **defaults}
+            if spec == old["spec"]:
+                return
+            with contextlib.suppress(Conflict, NotFound):
+                await self.store.patch_if(
+                    CLUSTER,
+                    name,
+                    uid=old["metadata"]["uid"],
+                    tests=[("/spec", old["spec"])],
+                    operations=[{"op": "replace", "path": "/spec", "value": spec}],
+                )
+                return
+
+    async def _apply_manifests(self) -> list[str]:
+        """Apply the manifests and keep following them. Return the names of their Topics."""
+        if self._options.manifests is None:
+            return []
+        # Imported lazily, because validation is slow to import and only manifests need it.
+        from strandline_cli.dev.folder_sync import FolderSync
+
+        folder = FolderSync(
+            self._options.manifests,
+            self.store,
+            self._say,
+            keep_replicas=self._options.brokers is not None,
+            config=topic_defaults(self._options.assignments),
+        )
+        applied = await folder.sync()
+        self._background.keep(folder.follow)
+        return applied
+
+    async def _get_ready(self, topics: Sequence[str]) -> None:
+        """Wait for a restore, the brokers and the topics. Then print `ready` and show the table."""
+        view = self.controller.view
+        await view.wait_until(lambda view: view.state is not None and _has_topics(view, topics))
+        if view.state is not None and view.state.restoring:
+            from strandline_cli.dev.restore import restore
+
+            try:
+                await restore(self._options, self.store)
+            except LayoutError as error:
+                self._fail(str(error))
+                return
+        await view.wait_until(self._all_brokers_run)
+        await self.controller.quiet.wait()
+        self._ready = True
+        console = DevConsole(self._options.data_dir, self._options.port)
+        self.note(console.listen())
+        self._background.keep(console.run)
+        self._announce_ready()
+        self._background.keep(self._keep_reserves)
+        if not self._options.plain:
+
+            async def live_table() -> None:
+                await show(self)
+
+            self._background.keep(live_table)
+        while True:
+            await view.wait_until(
+                lambda view: self._all_brokers_run(view) and self._broker_ids() != self._announced
+            )
+            self._announce_ready()
+
+    def _announce_ready(self) -> None:
+        leases = self.controller.view.leases
+        page = http_endpoint(leases[min(leases)], INTERNAL_LISTENER) if leases else None
+        if page is not None:
+            host = f"[{page.host}]" if ":" in page.host else page.host
+            # Programs read the first line of standard output.
+            click.echo(f"see the cluster at http://{host}:{page.port}/", err=True)
+        click.echo(f"ready bootstrap={self.bootstrap}")
+        sys.stdout.flush()
+        self._announced = self._broker_ids()
+
+    async def _keep_reserves(self) -> None:
+        """Keep disk space in reserve, because freeing a full disk requires writes to the store."""
+        while True:
+            try:
+                await self.store.reserve_space()
+                self._options.data_dir.reserve_space()
+            except (StoreError, OSError) as error:
+                logging.getLogger(__name__).info("no space is kept in reserve: %s", error)
+            await asyncio.sleep(RESERVE_INTERVAL_S)
+
+    def _all_brokers_run(self, view: ClusterView) -> bool:
+        """Return whether all desired brokers serve and, after the first `ready`, all surplus brokers are gone."""
+        if view.cluster is None or (self._ready and len(self.supervisor.processes) > view.cluster.replicas):
+            return False
+        leases = view.leases
+        return all(
+            (lease := leases.get(broker_id)) is not None
+            and lease.held
+            and lease.state is BrokerPhase.RUNNING
+            and lease.incarnation != self._former.get(broker_id)
+            and lease.http is not None  # Its HTTP port is open too.
+            for broker_id in range(view.cluster.replicas)
+        )
+
+    @property
+    def bootstrap(self) -> str:
+        """The bootstrap addresses of the brokers that are not leaving."""
+        return ",".join(process.address for process in self.supervisor.processes if self._is_staying(process))
+
+    def _is_staying(self, process: BrokerProcess) -> bool:
+        cluster = self.controller.view.cluster
+        return cluster is None or process.broker_id < cluster.replicas
+
+    def _broker_ids(self) -> list[int]:
+        return [process.broker_id for process in self.supervisor.processes]
+
+    async def _follow_replicas(self) -> None:
+        """Start and stop brokers according to the Cluster and the ClusterState, until cancelled."""
+        view = self.controller.view
+
+        def changed(change: Change) -> None:
+            if change.kind in (CLUSTER, CLUSTER_STATE):
+                self._scale.set()
+
+        stop_listening = view.on_change(changed)
+        try:
+            while True:
+                # Only the ClusterState shows which brokers are leaving.
+                await view.wait_fresh()
+                self._scale.clear()
+                wait_s = self._scale_processes(view)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await self._scale.wait()
+        finally:
+            stop_listening()
+
+    def _scale_processes(self, view: ClusterView) -> float | None:
+        """Start and stop brokers as needed. Return the seconds until a retry, or None if nothing failed."""
+        if view.cluster is None or self._end.is_set():
+            return None
+        processes = self.supervisor.processes
+        for process in reversed(processes[:]):
+            if may_remove(view.state, process.broker_id):
+                self.supervisor.end(process, STOP_DEADLINE_S)
+        problem = ""
+        for broker_id in range(
+            len(processes), broker_count(view.state, view.cluster.replicas, len(processes))
+        ):
+            try:
+                process = make_next_process(self._options, broker_id)
+            except LayoutError as error:
+                problem = f"broker {broker_id} cannot be started and will be retried: {error}"
+                break
+            self._say(f"starting broker {broker_id} on {process.address}")
+            self.supervisor.add(process)
+        self.controller.report_present(self._broker_ids())
+        problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, stalled=True),) if problem else ()
+        self.controller.report_platform(self.bootstrap, problems)
+        if problem and problem != self._start_error:
+            self._say(f"warning: {problem}")
+        self._start_error = problem
+        return START_RETRY_S if problem else None
+
+    def _broker_gone(self, process: BrokerProcess) -> None:
+        folder = self._options.data_dir.broker_dir(process.broker_id)
+        self.note(
+            f"broker {process.broker_id} has left the cluster; {folder} has no partitions and may be deleted"
+        )
+        self._scale.set()
+
+    def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:
+        """Handle the exit of a broker, and return whether to restart it."""
+        how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+        if self._end.is_set():
+            if code not in (0, -signal.SIGTERM, -signal.SIGKILL):
+                log = self._options.data_dir.log_file(process.broker_id)
+                self.note(f"broker {process.broker_id} did not stop cleanly ({how}); see {log}")
+            return False
+        self.controller.process_ended(process.broker_id)
+        if process.ending:
+            return False
+        if not self._ready:
+            quick = self._failed_starts.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
+            self._failed_starts[process.broker_id] = quick
+            if self._is_staying(process) and (code == _USAGE_ERROR or quick >= MAX_FAILED_STARTS):
+                log = self._options.data_dir.log_file(process.broker_id)
+                tail = self._options.data_dir.log_tail(process.broker_id)
+                self._fail(f"broker {process.broker_id} does not start ({how}); the end of {log}:\n{tail}")
+                return False
+        self.note(f"broker {process.broker_id} ended ({how}); starting it again")
+        return True
+
+    def _notify(self, notice: Notice) -> None:
+        self._say(f"{'warning: ' if notice.warning else ''}{notice.reason}: {notice.message}")
+
+    def _say(self, text: str) -> None:
+        self.note(text)
+
+
+def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
+    """Return the listeners' security protocols from `--config`. The brokers report an invalid value."""
+    key = "listener_security_protocol_map"
+    texts = [
+        text for name, _, text in (one.partition("=") for one in assignments) if normalize_key(name) == key
+    ]
+    try:
+        return parse_protocol_map(texts[-1] if texts else "")
+    except ValueError:
+        return {}
+
+
+def _has_topics(view: ClusterView, names: Iterable[str]) -> bool:
+    return {topic.name for topic in view.topic_objects()}.issuperset(names)
+
+
+def _to_standard_error(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]) -> int:
+    """Supervise started processes and return the exit code. `former` holds the brokers' previous incarnations."""
+    logging.basicConfig(
+        level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", stream=sys.stderr
+    )
+    raise_gc_threshold()
+
+    async def session() -> int:
+        return await DevSession(options, processes, former).run()
+
+    return asyncio.run(session())
+
+
+# -- the live table ---------------------------------------------------------------------------------------------------
+
+
+async def show(session: DevSession) -> None:
+    """Show the table until cancelled. Lines that the session prints appear above it."""
+    # `strandline dev --plain` does not need this import.
+    from rich.console import Console
+    from rich.live import Live
+
+    console = Console()
+    before = session.note
+    with Live(render(session.controller), console=console, auto_refresh=False, transient=True) as live:
+        session.note = lambda text: console.print(text, markup=False, highlight=False)
+        try:
+            while True:
+                live.update(render(session.controller), refresh=True)
+                await asyncio.sleep(REFRESH_S)
+        finally:
+            session.note = before
+
+
+def render(controller: Controller) -> RenderableType:
+    """Return the tables for the controller's current view."""
+    from rich.console import Group
+    from rich.text import Text
+
+    view = controller.view
+    slices = list(view.partition_sets())
+    leads = summary.leads(slices)
+    marks = summary.broker_marks(view.cluster, view.state)
+    brokers = [
+        summary.broker_row(
+            view.leases[broker_id],
+            leads.get(broker_id, 0),
+            supervised=True,
+            process=controller.holds(broker_id),
+            mark=marks.get(broker_id, ""),
+        )
+        for broker_id in sorted(view.leases)
+    ]
+    rows = sorted(_topic_rows(view, slices), key=lambda row: (row[1] == "True", row[0]))
+    parts: list[RenderableType] = [
+        _table(summary.BROKER_COLUMNS, brokers),
+        _table(_TOPIC_COLUMNS, rows[:_MAX_TOPICS]),
+    ]
+    hidden = rows[_MAX_TOPICS:]
+    if hidden:
+        waiting = sum(row[1] != "True" for row in hidden)
+        state = f"{waiting} of them not ready" if waiting else "all ready"
+        parts.append(Text(f"and {len(hidden)} more topics, {state} (strandline topics shows them)"))
+    parts += [
+        Text(summary.rebalance_line(one, slices)) for one in view.rebalances() if summary.is_active(one)
+    ]
+    status = view.cluster.status if view.cluster is not None else {}
+    if bucket := summary.bucket_line(status):
+        parts.append(Text(bucket))
+        parts += [Text(line, style="red") for line in summary.bucket_problems(status)]
+    return Group(*parts)
+
+
+def _topic_rows(view: ClusterView, slices: Sequence[PartitionSet]) -> Iterator[summary.Row]:
+    found = {topic.topic_name: topic.status or summary.UNSEEN for topic in view.topic_objects()}
+    retained = {obj["metadata"]["name"]: obj["status"] for obj in summary.retained_topics(slices, found)}
+    for name, status in {**found, **retained}.items():
+        yield (
+            name,
+            summary.condition(status, "Ready").get("status", "Unknown"),
+            *(str(status.get(key, "")) for key in ("partitions", "underReplicated", "offline")),
+            summary.reason(status),
+        )
+
+
+def _table(columns: summary.Row, rows: Iterable[summary.Row]) -> Table:
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False, padding=(0, 3, 0, 0))
+    for column in columns:
+        table.add_column(column)
+    for row in rows:
+        # Text prevents the brackets in `spec.config[retention.ms]` from being read as markup.
+        table.add_row(*(Text(printable(cell)) for cell in row))
+    return table

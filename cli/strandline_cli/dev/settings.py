@@ -1,0 +1,44 @@
+"""Warns when `strandline dev` starts without a protective broker setting that its last start had.
+
+Broker settings of `--config` apply to one start only. `settings.json` lists the names of the protective ones.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+
+from strandline_cli.dev.processes import normalize_key
+from strandline_cli.store.layout import DataDir
+
+_EFFECTS = {
+    "authorizer_class_name": "ACLs are not enforced unless the Cluster has spec.authorization",
+    "offsets_retention_minutes": "committed offsets expire after the default time",
+    "tiering_region": "the bucket's region comes from the AWS environment",
+    "tiering_path_style": "the bucket is addressed in the default style",
+    "tiering_ca_file": "the bucket's certificate must come from a public CA",
+    "tiering_credentials_directory": "the bucket's credentials come from the AWS environment",
+}
+
+
+def omitted_settings(layout: DataDir, assignments: Sequence[str]) -> list[str]:
+    """Return a warning for each protective setting that this start omits, and record those that it has."""
+    given = {normalize_key(assignment.partition("=")[0]) for assignment in assignments}
+    current = [name for name in _EFFECTS if name in given or f"STRANDLINE_{name.upper()}" in os.environ]
+    try:
+        last = json.loads(layout.settings_file.read_bytes()) if layout.settings_file.exists() else []
+        if last != current:
+            temporary = layout.settings_file.with_suffix(".tmp")
+            temporary.write_text(f"{json.dumps(current)}\n", encoding="utf-8")
+            temporary.replace(layout.settings_file)
+    except (OSError, ValueError) as error:
+        # A full disk must not prevent the start, because only a running cluster can free space.
+        return [
+            f"the settings cannot be compared with those of the last start: {layout.settings_file}: {error}"
+        ]
+    return [
+        f"the last start had --config {name} and this one does not, so {effect}"
+        for name, effect in _EFFECTS.items()
+        if name in last and name not in current
+    ]

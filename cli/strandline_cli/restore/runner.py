@@ -1,0 +1,320 @@
+"""Runs a Cluster's restore until it has completed or is skipped (design 7.7).
+
+Every write of the status tests the previous one. An attempt that has lost this comparison stops, so a restore that the
+controller cancelled, or that another process took over, never completes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import (
+    ALL_BROKERS,
+    ANNOTATION_RESTORED_FROM,
+    CLUSTER,
+    CLUSTER_STATE,
+    Cluster,
+    ClusterState,
+    cluster_state_name,
+)
+from strandline_broker.cluster.restore_status import (
+    ANNOTATION_RESTORE,
+    ANNOTATION_RESTORED_AT,
+    NEVER,
+    BootstrapSpec,
+    RestorePhase,
+    RestoreStatus,
+)
+from strandline_broker.cluster.store import (
+    ClusterStore,
+    Conflict,
+    Invalid,
+    Operation,
+    StoreError,
+    Unavailable,
+)
+from strandline_broker.cluster.topic_config import InvalidTopicConfig
+from strandline_cli.commands.tier_restore import RestoredObjects, make_objects
+from strandline_cli.restore import objects
+from strandline_cli.restore.access import first_producer_id_block, restore_access
+from strandline_cli.restore.copy import Copy, SourceChangedError
+from strandline_cli.restore.report import progress_fields, report
+from strandline_cli.restore.source import (
+    StalledError,
+    choose_source,
+    identity_of,
+    nothing_found,
+    passed_over,
+)
+from strandline_operator.validation.quantity import format_time, size
+from strandline_operator.validation.schema import ManifestError
+from strandline_tiered.cluster_catalog import read_clusters, register_restore
+from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.lineage import StoredCluster, superseded_by_restore
+from strandline_tiered.newest_objects import delete_all
+from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
+
+logger = logging.getLogger(__name__)
+
+PROGRESS_INTERVAL_S = 5.0
+POLL_INTERVAL_S = 1.0
+FIRST_RETRY_S = 2.0
+LONGEST_RETRY_S = 60.0
+_MAX_MESSAGE = 4000
+_STATUS_PATH = pointer("metadata", "annotations", ANNOTATION_RESTORE)
+
+
+@dataclass(frozen=True, slots=True)
+class Platform:
+    """What differs between the restore pod and `strandline dev`.
+
+    `open_source` opens a `spec.bootstrap.source`, and raises StalledError if it is invalid. `has_users` returns whether a
+    Cluster can store passwords. `has_authorizer` is true if the brokers' own settings enable authorization.
+    """
+
+    store: ClusterStore
+    bucket: ObjectStore
+    open_source: Callable[[Mapping[str, Any]], AbstractAsyncContextManager[ObjectStore]]
+    now_ms: Callable[[], int]
+    has_users: Callable[[Cluster], bool] = lambda _: True
+    has_authorizer: bool = False
+
+
+async def run_restore(platform: Platform, cluster_name: str) -> None:
+    """Return when the Cluster no longer waits for a restore. Every expected error is reported and retried."""
+    delay_s = FIRST_RETRY_S
+    while True:
+        try:
+            cluster, state = await _read(platform.store, cluster_name)
+            if not state.restoring or await Attempt(platform, cluster, state).run():
+                return
+            await _wait_for_change(platform.store, cluster, delay_s)
+            delay_s = min(2 * delay_s, LONGEST_RETRY_S)
+        except StoreError as error:
+            logger.warning("the restore cannot use the cluster store, retrying: %s", error)
+            await asyncio.sleep(FIRST_RETRY_S)
+
+
+async def _read(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
+    state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
+    return Cluster.from_object(await store.get(CLUSTER, name)), state
+
+
+async def _wait_for_change(store: ClusterStore, cluster: Cluster, timeout_s: float) -> None:
+    for _ in range(round(timeout_s / POLL_INTERVAL_S)):
+        await asyncio.sleep(POLL_INTERVAL_S)
+        if (await store.get(CLUSTER, cluster.name))["spec"] != cluster.spec:
+            return
+
+
+class Attempt:
+    """One attempt, for the Cluster and the state as they were just read."""
+
+    def __init__(self, platform: Platform, cluster: Cluster, state: ClusterState) -> None:
+        assert state.restore is not None
+        self._platform = platform
+        self._store = platform.store
+        self._cluster = cluster
+        self._spec = BootstrapSpec.of(cluster.spec)
+        self._state = state
+        self._status = state.restore
+        self._started_at_ms = platform.now_ms()
+        former = state.restore.fields
+        # These fields are part of every status.
+        self._kept = {name: former.get(name) for name in ("attempt", "sourceClusterId", "startTime")}
+
+    async def run(self) -> bool:
+        """Return whether the restore is finished. Otherwise the status has the reason. Raises StoreError."""
+        if self._spec.from_bucket == NEVER and not self._status.source_cluster_id:
+            return False  # The controller cancels the restore.
+        try:
+            await self._choose_and_restore()
+        except StalledError as error:
+            await self._stall(error.reason, str(error))
+        except Rejected as error:
+            advice = "check the bucket's name, the credentials and their permissions"
+            await self._stall(
+                "BucketRejected", f"the bucket rejected the restore ({error.reason}): {error}; {advice}"
+            )
+        except SourceFailed as error:
+            await self._stall("TemporaryStorage", f"the restore cannot use its temporary directory: {error}")
+        except (ObjectStoreError, OSError) as error:
+            advice = "check the endpoint and the network; the restore keeps retrying"
+            await self._stall("BucketUnreachable", f"the bucket is unreachable: {error}; {advice}")
+        except SourceChangedError as error:
+            await self._write(RestorePhase.RESTORING, message=f"planning again, because {error}")
+        except (Invalid, Unavailable) as error:
+            if isinstance(error, Unavailable) and not error.denied:
+                raise
+            await self._stall("RequestRefused", f"the API server rejected a restored object: {error}")
+        return self._status.is_finished
+
+    async def _choose_and_restore(self) -> None:
+        bucket, own_id = self._platform.bucket, UUID(self._state.cluster_id)
+        await objects.unstarted_partition_sets(self._store, self._cluster.name)
+        own_bucket = [one for one in await read_clusters(bucket) if one.cluster_id != own_id]
+        async with contextlib.AsyncExitStack() as stack:
+            source_bucket, clusters = bucket, own_bucket
+            if self._spec.source is not None:
+                source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
+                clusters = [one for one in await read_clusters(source_bucket) if one.cluster_id != own_id]
+            source = choose_source(self._cluster, clusters, self._status.source_cluster_id)
+            if source is None:
+                await self._check_spec_unchanged()
+                message = f"started empty, because {nothing_found(self._cluster, clusters)}"
+                await self._write(RestorePhase.SKIPPED, message=message)
+                return
+            self._check_authorization(self._cluster, source)
+            attempt = int(self._kept["attempt"] or 0) + 1
+            copy = Copy(
+                bucket,
+                source_bucket,
+                source_id=source.cluster_id,
+                target_id=own_id,
+                attempt=attempt,
+                started_at_ms=self._started_at_ms,
+            )
+            try:
+                await copy.prepare(self._spec.skip_topics)
+                self._make_objects(self._cluster, source, copy)  # An invalid topic stalls before the copy.
+                await self._begin(source, attempt, own_bucket)
+                async with self._reporting_progress(source, copy):
+                    await copy.run()
+                await self._complete(source, copy, [*passed_over(self._cluster, source, own_bucket)])
+            except (FormatError, ManifestError, InvalidTopicConfig) as error:
+                raise copy.damaged(str(error)) from error
+
+    async def _check_spec_unchanged(self) -> None:
+        """Raise Conflict if the user has corrected the spec, because an empty start cannot be undone."""
+        if (await self._store.get(CLUSTER, self._cluster.name))["spec"] != self._cluster.spec:
+            raise Conflict(CLUSTER, self._cluster.name, ())
+
+    def _check_authorization(self, cluster: Cluster, source: StoredCluster) -> None:
+        if (
+            _contents_of(source).authorization
+            and cluster.authorization is None
+            and not self._platform.has_authorizer
+        ):
+            raise StalledError(
+                "AuthorizationRequired",
+                f"cluster {source.cluster_id} had authorization enabled, and this Cluster would serve its records to every "
+                "client. Add spec.authorization",
+            )
+
+    def _make_objects(self, cluster: Cluster, source: StoredCluster, copy: Copy) -> RestoredObjects:
+        return make_objects(
+            copy.topics.topics,
+            copy.offsets,
+            source=source.cluster_id,
+            cluster=cluster.name,
+            brokers=cluster.replicas,
+            cluster_config=cluster.config,
+        )
+
+    async def _begin(self, source: StoredCluster, attempt: int, own_bucket: Sequence[StoredCluster]) -> None:
+        """Fence earlier attempts, pin the source, and mark the new cluster as incomplete in the bucket."""
+        self._kept = {
+            "attempt": attempt,
+            "sourceClusterId": str(source.cluster_id),
+            "startTime": self._kept["startTime"] or format_time(self._started_at_ms),
+        }
+        await self._write(RestorePhase.RESTORING, message=f"copying cluster {source.cluster_id}")
+        identity = identity_of(self._cluster)
+        supersedes = superseded_by_restore(own_bucket, identity, source.cluster_id)
+        lineage = Lineage(source.cluster_id, self._started_at_ms, supersedes)
+        record = ClusterRecord(UUID(self._state.cluster_id), *identity, self._started_at_ms, lineage=lineage)
+        await register_restore(self._platform.bucket, record, attempt)
+
+    @contextlib.asynccontextmanager
+    async def _reporting_progress(self, source: StoredCluster, copy: Copy) -> AsyncIterator[None]:
+        done = asyncio.Event()
+
+        async def report_progress() -> None:
+            while not done.is_set():
+                try:
+                    await asyncio.wait_for(done.wait(), PROGRESS_INTERVAL_S)
+                except TimeoutError:
+                    progress = copy.progress
+                    message = f"copying cluster {source.cluster_id}: {size(progress.bytes)} of {size(progress.bytes_total)}"
+                    try:
+                        await self._write(
+                            RestorePhase.RESTORING, message=message, progress=progress_fields(progress)
+                        )
+                    except Unavailable as error:
+                        logger.warning("cannot report the progress of the restore: %s", error)
+
+        # The task is not cancelled, because a cancelled write would leave the stored status unknown.
+        task = asyncio.create_task(report_progress())
+        try:
+            yield
+        finally:
+            done.set()
+            await task
+
+    async def _complete(self, source: StoredCluster, copy: Copy, warnings: Sequence[str]) -> None:
+        """Create the cluster's objects, and then let its brokers start."""
+        store, contents = self._store, _contents_of(source)
+        await self._write(
+            RestorePhase.RESTORING, message="creating topics", progress=progress_fields(copy.progress)
+        )
+        # That write shows that no later attempt had begun when these keys were listed.
+        await delete_all(self._platform.bucket, copy.leftovers)
+        cluster, _ = await _read(store, self._cluster.name)
+        is_own_bucket = self._spec.source is None
+        with_credentials = is_own_bucket and self._platform.has_users(cluster)
+        access = await restore_access(store, cluster.name, contents, with_credentials=with_credentials)
+        made = self._make_objects(cluster, source, copy)
+        await objects.replace_partition_sets(store, cluster.name, made.partition_sets)
+        await objects.create_missing_topics(
+            store, cluster.name, made.topics, frozenset(contents.client_topics)
+        )
+        self._check_authorization((await _read(store, cluster.name))[0], source)
+        now_ms = self._platform.now_ms()
+        block = max(first_producer_id_block(source.record, now_ms), self._state.next_producer_id_block)
+        # Broker defaults such as throttles belong to the source's hardware, so a copy elsewhere does not get them.
+        defaults = (
+            {ALL_BROKERS: dict(contents.broker_defaults)}
+            if contents.broker_defaults and is_own_bucket
+            else {}
+        )
+        values: dict[tuple[str, ...], object] = {
+            ("metadata", "annotations", ANNOTATION_RESTORED_FROM): str(source.cluster_id),
+            ("metadata", "annotations", ANNOTATION_RESTORED_AT): format_time(now_ms),
+            ("spec", "nextProducerIdBlock"): block,
+            ("spec", "brokerConfigs"): defaults,
+            ("spec", "groupConfigs"): contents.group_configs,
+        }
+        operations = [{"op": "add", "path": pointer(*path), "value": value} for path, value in values.items()]
+        fields = report(source, copy, access, warnings)
+        await self._write(RestorePhase.COMPLETED, operations, completionTime=format_time(now_ms), **fields)
+
+    async def _stall(self, reason: str, message: str) -> None:
+        await self._write(RestorePhase.STALLED, reason=reason, message=message)
+
+    async def _write(
+        self, phase: RestorePhase, operations: Sequence[Operation] = (), *, message: str, **fields: Any
+    ) -> None:
+        """Store a status. Raises Conflict if another writer has changed it, and other StoreErrors."""
+        status = RestoreStatus.of(phase, message=message[:_MAX_MESSAGE], **self._kept, **fields)
+        await self._store.patch_if(
+            CLUSTER_STATE,
+            self._state.name,
+            uid=self._state.uid,
+            tests=[(_STATUS_PATH, self._status.text)],
+            operations=[*operations, {"op": "add", "path": _STATUS_PATH, "value": status.text}],
+        )
+        self._status = status
+        logger.info("%s: %s", phase, message)
+
+
+def _contents_of(source: StoredCluster) -> Contents:
+    return (source.record.contents if source.record is not None else None) or Contents()

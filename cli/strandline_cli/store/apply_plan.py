@@ -1,0 +1,402 @@
+"""Decides what manifests change in the store of `strandline dev`, and which data or protection each change removes.
+
+The embedded store holds one Cluster. A Cluster manifest configures that one regardless of its name, and every other
+object belongs to it regardless of its clusterRef, so manifests written for Kubernetes work unchanged. On Kubernetes, a
+manifest under another name would create another cluster. The Cluster therefore records the name of the manifest that last
+configured it, and a manifest under another name is rejected if it removes brokers, access control or records.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from functools import cached_property
+from typing import Any
+
+from strandline_broker.cluster import topic_config
+from strandline_broker.cluster.cluster_settings import has_tiering
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.json_patch import apply as apply_patch
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORED_FROM,
+    CLUSTER,
+    TOPIC,
+    USER,
+    Cluster,
+    Object,
+    Topic,
+)
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
+from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_cli.output import escape_json
+from strandline_cli.store.layout import CLUSTER_NAME
+from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
+from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
+from strandline_cli.store.stored_cluster import read_world
+from strandline_operator.controller.adoption import (
+    ANNOTATION_ADOPTED_CONFIG,
+    adoption_patch,
+    current_replicas,
+)
+from strandline_operator.controller.losses import cluster_losses, config_losses
+from strandline_operator.controller.topics import undelete_target
+from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
+from strandline_operator.validation.manifests import Document, validate
+from strandline_operator.validation.schema import ManifestError, Problem, child_path
+
+ANNOTATION_SOURCE = "strandline.io/manifest"
+"""The file in the directory of `strandline dev --manifests` that declares an object."""
+ANNOTATION_MANIFEST_NAME = "strandline.io/manifest-name"
+"""The name in the manifest that configured the Cluster last."""
+# The fields of a Cluster that commands write. Any other field came from a manifest.
+_SET_BY_COMMANDS = frozenset(
+    ("replicas", "kafkaAdmin", "deletionPolicy", "tiering", "flush", "config", "cordonedBrokers", "drainedBrokers")
+)  # fmt: skip
+_CHANGED = (AlreadyExists, Conflict, NotFound)
+
+
+class Applied(StrEnum):
+    """The outcome of applying a manifest."""
+
+    CREATED = "created"
+    CONFIGURED = "configured"
+    UNCHANGED = "unchanged"
+
+
+def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
+    """Return the manifest with the name of the store's only Cluster, and without a namespace unless one is given."""
+    local = copy.deepcopy(manifest)
+    if namespace:
+        local["spec"]["clusterRef"] = {"name": cluster, "namespace": DEFAULT_NAMESPACE}
+        return local
+    local["metadata"].pop("namespace", None)
+    if local["kind"] == CLUSTER:
+        local["metadata"]["name"] = cluster
+    else:
+        local["spec"]["clusterRef"]["name"] = cluster
+    return local
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectChange:
+    """The change that a manifest makes to an object. `old` is None if the object does not exist yet.
+
+    `warnings` describe the data or protection that the change removes. They are printed before the change is written.
+    """
+
+    old: Object | None
+    new: Object
+    operations: Sequence[Operation] = ()
+    warnings: Sequence[str] = ()
+
+    @property
+    def outcome(self) -> Applied:
+        """Whether the object is created, configured or unchanged."""
+        if self.old is None:
+            return Applied.CREATED
+        return Applied.CONFIGURED if self.operations else Applied.UNCHANGED
+
+    @property
+    def namespace(self) -> str:
+        """The object's namespace, or an empty string for the Cluster's."""
+        return str(self.new["metadata"].get("namespace", ""))
+
+    def lines(self) -> list[str]:
+        """Return a diff with the old and new value of each changed field."""
+        name = "/".join(
+            filter(None, (self.new["kind"].lower(), self.namespace, self.new["metadata"]["name"]))
+        )
+        before, after = _fields(self.old or {}), _fields(self.new)
+        lines = ["--- /dev/null" if self.old is None else f"--- {name}", f"+++ {name}"]
+        for path in sorted({*before, *after}):
+            if before.get(path) != after.get(path):
+                lines += [
+                    f"{sign}{path}: {fields[path]}"
+                    for sign, fields in (("-", before), ("+", after))
+                    if path in fields
+                ]
+        return lines
+
+
+def _fields(obj: Object) -> dict[str, str]:
+    """Flatten spec, labels and annotations into a map from field path to JSON value."""
+    found: dict[str, str] = {}
+    metadata = obj.get("metadata") or {}
+    waiting: list[tuple[str, Any]] = [("spec", obj.get("spec"))]
+    waiting += [(f"metadata.{name}", metadata.get(name)) for name in ("labels", "annotations")]
+    while waiting:
+        path, value = waiting.pop()
+        if isinstance(value, dict) and value:
+            waiting += [(child_path(path, key), inner) for key, inner in value.items()]
+        elif value is not None:
+            found[path] = escape_json(json.dumps(value, ensure_ascii=False))
+    return found
+
+
+class ApplyPlanner:
+    """Plans and writes the changes of one set of manifests."""
+
+    def __init__(
+        self, store: SqliteStore, world: World, documents: Sequence[Document], *, force: bool
+    ) -> None:
+        self._store = store
+        self._world = world
+        self._documents = documents
+        self._force = force
+
+    @classmethod
+    async def read(
+        cls, store: SqliteStore, documents: Sequence[Document], *, force: bool = False
+    ) -> ApplyPlanner:
+        """Return a planner. `force` accepts a Cluster manifest under another name. Raises StoreError."""
+        world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
+        return cls(store, world, documents, force=force)
+
+    async def plan(self, document: Document, old: Object | None = None) -> ObjectChange:
+        """Return what a manifest changes in the stored object, or in `old` if that is given. Writes nothing.
+
+        Raises ManifestError when the change is rejected (a partition decrease, for example), and StoreError.
+        """
+        namespace = self._namespace_of(document)
+        wanted = localize(document.object, self._world.cluster_name, namespace)
+        kind, name = wanted["kind"], wanted["metadata"]["name"]
+        with contextlib.suppress(NotFound):
+            if not namespace or self._store.has_namespace(namespace):
+                old = old or await store_in(self._store, namespace).get(kind, name)
+        if old is not None and old["metadata"].get("deletionTimestamp"):
+            raise _rejection(document, "is being deleted; apply it again when it is gone")
+        try:
+            if kind == CLUSTER:
+                return self._plan_cluster(document, old, wanted)
+            return self._plan_topic(document, old, wanted) if kind == TOPIC else _change(old, wanted)
+        except ManifestError as error:
+            raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
+
+    async def write(self, document: Document, planned: ObjectChange) -> ObjectChange:
+        """Write a planned change, and plan it again if the object has changed meanwhile. Raises the errors of `plan`."""
+        unused = [planned]
+
+        async def attempt() -> ObjectChange:
+            change = unused.pop() if unused else await self.plan(document)
+            kind, old = change.new["kind"], change.old
+            store = self._store.in_namespace(change.namespace) if change.namespace else self._store
+            if old is None:
+                if change.namespace:
+                    await put_namespace(self._store, change.namespace)
+                await store.create(kind, change.new)
+            elif change.operations:
+                name = old["metadata"]["name"]
+                # The plan for a second Cluster manifest may start from an object that was not stored yet.
+                uid = old["metadata"].get("uid", "")
+                tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
+                await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
+            return change
+
+        try:
+            return await retry_on_conflict(attempt, changed=_CHANGED)
+        except _CHANGED:
+            raise _rejection(document, "is being modified concurrently; try again") from None
+
+    def _namespace_of(self, document: Document) -> str:
+        """Return the namespace of a tenant's object, or an empty string. Raises ManifestError."""
+        kind, metadata = document.key[0], document.object["metadata"]
+        namespace = metadata.get("namespace") or DEFAULT_NAMESPACE
+        if kind == CLUSTER or namespace in self._own_namespaces:
+            is_separate = False
+        else:
+            is_separate = self._has_tenants or (
+                is_namespace_name(namespace) and self._store.has_namespace(namespace)
+            )
+        if not is_separate:
+            if self._names[kind, metadata["name"]] > 1 and "/" in document.key[1]:
+                raise _rejection(
+                    document, "is declared in another namespace too, and the Cluster has no tenants"
+                )
+            return ""
+        if not is_namespace_name(namespace):
+            raise _rejection(document, f'metadata.namespace "{namespace}" is not a valid name of a namespace')
+        if "/" not in document.key[1]:
+            advice = (
+                f"set spec.clusterRef.namespace to {DEFAULT_NAMESPACE}"
+                if kind in (TOPIC, USER)
+                else "remove it"
+            )
+            raise _rejection(
+                document, f"has metadata.namespace {namespace}, where there is no Cluster; {advice}"
+            )
+        return str(namespace)
+
+    @cached_property
+    def _clusters(self) -> list[Object]:
+        return [document.object for document in self._documents if document.key[0] == CLUSTER]
+
+    @cached_property
+    def _own_namespaces(self) -> set[str]:
+        return {
+            DEFAULT_NAMESPACE,
+            *(cluster["metadata"].get("namespace") or DEFAULT_NAMESPACE for cluster in self._clusters),
+        }
+
+    @cached_property
+    def _has_tenants(self) -> bool:
+        stored = [self._world.cluster.spec] if self._world.cluster is not None else []
+        return any(
+            spec.get("tenants") for spec in (*stored, *(cluster["spec"] for cluster in self._clusters))
+        )
+
+    @cached_property
+    def _names(self) -> Counter[tuple[str, str]]:
+        return Counter((document.key[0], document.object["metadata"]["name"]) for document in self._documents)
+
+    def scale_down_problem(self, change: ObjectChange) -> str:
+        """Return why the brokers that a change removes cannot be emptied; an empty string if they can."""
+        if change.new["kind"] != CLUSTER:
+            return ""
+        pending = (
+            Topic.from_object(document.object) for document in self._documents if document.key[0] == TOPIC
+        )
+        return scale_down_problem(self._world, Cluster.from_object(change.new), pending)
+
+    def _plan_cluster(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
+        # An export of the Cluster has the name of the store, and the manifest's name in the annotation.
+        name = _annotations(wanted).get(ANNOTATION_MANIFEST_NAME, document.key[1])
+        _annotate(wanted, ANNOTATION_MANIFEST_NAME, name)
+        if old is None:
+            return _change(None, wanted)
+        notes = []
+        if wanted["spec"].get("tiering") not in (None, old["spec"].get("tiering")):
+            notes.append(
+                "spec.tiering is ignored, because the data directory keeps its bucket (strandline dev --bucket)"
+            )
+        kept = {"flush", "tiering"} | ({"replicas"} - document.given)
+        wanted["spec"] |= {key: old["spec"][key] for key in kept if key in old["spec"]}
+        change = _change(old, wanted)
+        before, after = Cluster.from_object(old), Cluster.from_object(change.new)
+        losses = list(cluster_losses(before, after))
+        if warning := scale_down_warning(self._world, after):
+            notes.append(warning)
+        if self._has_topics:
+            defaults = (replace(self._world, cluster=version).topic_defaults for version in (before, after))
+            losses += (f"the default of {loss}" for loss in config_losses(*defaults))
+        owner = self._manifest_name(old, wanted)
+        if losses and owner not in (None, name) and not self._force:
+            raise _rejection(
+                document,
+                f"would replace the running Cluster {owner}: {'; '.join(losses)}. To change that Cluster, set "
+                f"metadata.name to {owner} or use strandline apply --force; for a second cluster, use another --data-dir",
+            )
+        return replace(change, warnings=(*losses, *notes))
+
+    @cached_property
+    def _has_topics(self) -> bool:
+        return any(sets.topic_name not in INTERNAL_TOPICS for sets in self._world.sets)
+
+    def _manifest_name(self, old: Object, wanted: Object) -> str | None:
+        """Return the name under which manifests configure the Cluster; None if any name may."""
+        recorded = _annotations(old)
+        if ANNOTATION_MANIFEST_NAME in recorded:
+            return recorded[ANNOTATION_MANIFEST_NAME]
+        # Earlier versions recorded only the file.
+        source = recorded.get(ANNOTATION_SOURCE)
+        same_file = source is not None and source == _annotations(wanted).get(ANNOTATION_SOURCE)
+        is_new = old["spec"].keys() <= _SET_BY_COMMANDS and not self._has_topics
+        return None if same_file or is_new else self._world.cluster_name
+
+    def _plan_topic(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
+        topic = Topic.from_object(wanted)
+        existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
+        if topic.is_foreign and old is None:
+            return _change(None, wanted)  # The controller decides whether the tenant may adopt a topic.
+        if old is not None:
+            _keep_undeclared(old, wanted, document.given)
+        elif existing is not None:
+            defaults, tiering = self._world.topic_defaults, has_tiering(self._world)
+            wanted = apply_patch(wanted, adoption_patch(topic, existing, defaults, tiering=tiering))
+        else:
+            wanted["spec"].setdefault("replicas", 1)
+        change = _change(old, wanted)
+        if existing is None or change.outcome is Applied.UNCHANGED:
+            return change
+        return replace(change, warnings=tuple(self._topic_losses(existing, Topic.from_object(change.new))))
+
+    def _topic_losses(self, existing: TopicSets, topic: Topic) -> Iterator[str]:
+        replicas = current_replicas(existing)
+        if topic.declares_replicas and topic.replicas < replicas:
+            yield f"spec.replicas falls from {replicas} to {topic.replicas}, so fewer brokers hold each record"
+        defaults = self._world.topic_defaults
+        own = topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world))
+        yield from config_losses(existing.head.config, defaults | own)
+
+
+def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:
+    """Copy into a Topic's manifest the values that no manifest has declared, as `kubectl apply` preserves them."""
+    spec, topic = wanted["spec"], Topic.from_object(old)
+    spec |= {
+        field: old["spec"][field]
+        for field in ("partitions", "replicas")
+        if field in old["spec"].keys() - given
+    }
+    recorded = _annotations(old)
+    if ANNOTATION_ADOPTED_CONFIG in recorded:
+        adopted = set(recorded[ANNOTATION_ADOPTED_CONFIG].split(","))
+    elif topic.created_by_kafka_admin or ANNOTATION_RESTORED_FROM in recorded:
+        adopted = set(topic.config)
+    else:
+        return
+    declared = spec.get("config") or {}
+    kept = {
+        name: old["spec"]["config"][name] for name in topic.config if name in adopted and name not in declared
+    }
+    if kept:
+        spec["config"] = kept | declared
+    _annotate(wanted, ANNOTATION_ADOPTED_CONFIG, ",".join(sorted(kept)))
+
+
+def _change(old: Object | None, wanted: Object) -> ObjectChange:
+    if old is None:
+        return ObjectChange(None, wanted)
+    operations = _difference(old, validate(wanted, old))
+    return ObjectChange(old, apply_patch(old, operations), operations)
+
+
+def _difference(old: Object, wanted: Object) -> list[Operation]:
+    """Return a patch that replaces the spec and adds the declared labels and annotations.
+
+    Others are preserved, except the annotation that pauses the object, because only a manifest can have set it.
+    """
+    operations: list[Operation] = []
+    if old["spec"] != wanted["spec"]:
+        operations.append({"op": "replace", "path": "/spec", "value": wanted["spec"]})
+    for field in ("labels", "annotations"):
+        declared: dict[str, Any] = wanted["metadata"].get(field) or {}
+        present: dict[str, Any] = old["metadata"].get(field) or {}
+        missing = {key: value for key, value in declared.items() if present.get(key) != value}
+        if missing and not present:
+            operations.append({"op": "add", "path": pointer("metadata", field), "value": missing})
+        elif missing:
+            operations += [
+                {"op": "add", "path": pointer("metadata", field, key), "value": value}
+                for key, value in missing.items()
+            ]
+    if ANNOTATION_PAUSED in _annotations(old).keys() - _annotations(wanted).keys():
+        operations.append({"op": "remove", "path": pointer("metadata", "annotations", ANNOTATION_PAUSED)})
+    return operations
+
+
+def _annotations(obj: Object) -> Mapping[str, str]:
+    return obj["metadata"].get("annotations") or {}
+
+
+def _annotate(obj: Object, name: str, value: str) -> None:
+    obj["metadata"]["annotations"] = {**_annotations(obj), name: value}
+
+
+def _rejection(document: Document, message: str) -> ManifestError:
+    return ManifestError([Problem(message, "", " ".join(document.key), document.file)])

@@ -1,0 +1,82 @@
+"""Plans and writes a set of manifests, for `strandline apply` and `strandline dev --manifests`."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Sequence
+
+from strandline_broker.cluster.model import CLUSTER, Object
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import (
+    StoreError,
+)
+from strandline_cli.store.apply_plan import ApplyPlanner, ObjectChange
+from strandline_cli.store.namespaces import put_namespace
+from strandline_operator.validation.manifests import (
+    Document,
+    FolderContent,
+)
+from strandline_operator.validation.schema import ManifestError, Problem
+
+Planned = tuple[Document, ObjectChange]
+# Number of manifests that are written concurrently.
+_WRITE_CONCURRENCY = 64
+
+
+async def plan_checked(
+    planner: ApplyPlanner, documents: Sequence[Document]
+) -> tuple[list[Planned], list[str]]:
+    """Return the changes and the reasons for rejections, including a scale-down that the controller would reject."""
+    planned, rejections = await plan_each(planner, documents)
+    for document, change in planned:
+        if problem := planner.scale_down_problem(change):
+            rejections.append(str(Problem(problem, "", " ".join(document.key), document.file)))
+    return planned, rejections
+
+
+async def plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tuple[list[Planned], list[str]]:
+    """Return the accepted changes and the reasons for rejections. Raises StoreError."""
+    planned: list[Planned] = []
+    rejections: list[str] = []
+    # All Cluster manifests change the same object, so each is planned from the result of the previous one.
+    cluster: Object | None = None
+    for document in documents:
+        is_cluster = document.key[0] == CLUSTER
+        try:
+            change = await planner.plan(document, cluster if is_cluster else None)
+        except ManifestError as error:
+            rejections.append(str(error))
+            continue
+        planned.append((document, change))
+        cluster = change.new if is_cluster else cluster
+    return planned, rejections
+
+
+async def write_each(
+    planner: ApplyPlanner, planned: Sequence[Planned]
+) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
+    """Yield the result of each change, in order. Changes are written concurrently, so that they share an fsync."""
+
+    async def write(document: Document, change: ObjectChange) -> ObjectChange | ManifestError | StoreError:
+        try:
+            return await planner.write(document, change)
+        except (ManifestError, StoreError) as error:
+            return error
+
+    for first in range(0, len(planned), _WRITE_CONCURRENCY):
+        batch = planned[first : first + _WRITE_CONCURRENCY]
+        results = await asyncio.gather(*itertools.starmap(write, batch))
+        for (document, _), result in zip(batch, results, strict=True):
+            yield document, result
+
+
+def label_of(document: Document) -> str:
+    """Return `kind/name`, as kubectl prints it."""
+    return f"{document.key[0].lower()}/{document.key[1]}"
+
+
+async def label_namespaces(store: SqliteStore, content: FolderContent) -> None:
+    """Store the labels of the Namespace manifests."""
+    for name, labels in content.namespaces.items():
+        await put_namespace(store, name, labels)

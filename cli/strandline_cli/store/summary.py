@@ -1,0 +1,408 @@
+"""Formats stored topics, brokers and partitions for `topics`, `status` and the live table. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from strandline_broker.cluster import transitions
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.model import (
+    LABEL_CREATED_BY,
+    MALFORMED,
+    NO_LEADER,
+    TOPIC,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    Object,
+    PartitionSet,
+    PartitionState,
+    Rebalance,
+    RebalanceMode,
+)
+from strandline_cli.output import plural
+from strandline_cli.store.layout import INTERNAL_LISTENER
+from strandline_operator.controller.conditions import Reason
+from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
+from strandline_operator.controller.restore import RESTORED
+from strandline_operator.controller.status import (
+    DISK_PRESSURE,
+    POSITIVE,
+    PROTECTED,
+    REACHABLE,
+    UPLOADS_PENDING,
+)
+from strandline_operator.validation.quantity import format_time, parse_time_ms
+from strandline_operator.validation.schema import definitions
+
+BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
+PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")
+RETAINED = "its Topic object is gone; apply it again to manage it"
+# The last column of every table.
+_REASON = "Reason"
+# Conditions that only summarize the others.
+_SUMMARIES = ("Ready", "Reconciling", "Stalled")
+Row = tuple[str, ...]
+# The status of a Topic before the controller has written one.
+UNSEEN = {"conditions": [{"type": "Ready", "status": "Unknown", "message": "not reconciled yet"}]}
+# A step of a column's jsonPath: `.status`, or `.conditions[?(@.type=="Ready")]`.
+_STEP = re.compile(r'\.(\w+)(?:\[\?\(@\.(\w+)=="(\w+)"\)\])?')
+
+_PROTECTION = {
+    "UploadsInTime": "uploads up to date",
+    UPLOADS_PENDING: "empty so far: segments are uploaded when they are full or ten minutes old",
+    "RecordsLost": "records are lost",
+    "PartitionsStuck": "partitions are stuck",
+}
+
+
+def time_of(ms: int | None) -> str:
+    """Return wall-clock milliseconds in RFC 3339, `-` for none."""
+    return format_time(ms) if ms is not None and ms >= 0 else "-"
+
+
+def topic_name(obj: Object) -> str:
+    """Return the name that Kafka clients use for a Topic object."""
+    name: str = (obj.get("spec") or {}).get("topicName") or obj["metadata"]["name"]
+    return name
+
+
+def topic_table(
+    objects: Iterable[Object], slices: Iterable[PartitionSet], now_ms: int, *, wide: bool = False
+) -> list[Row]:
+    """Return a header row and a row for every existing or pending topic, by Kafka name."""
+    listed = list(objects)
+    found = [
+        (topic_name(obj), {**obj, "status": obj.get("status") or UNSEEN})
+        for obj in (*listed, *retained_topics(slices, map(topic_name, listed)))
+    ]
+    return object_table(TOPIC, found, now_ms, wide=wide)
+
+
+def object_table(
+    kind: str, named: Iterable[tuple[str, Object]], now_ms: int, *, wide: bool = False
+) -> list[Row]:
+    """Return a header row and a row per object, with the CRD's printer columns and the reason if it is not ready."""
+    columns = [
+        column
+        for column in definitions()[kind].columns
+        if column["name"] != _REASON and (wide or not column.get("priority"))
+    ]
+    rows = [
+        (name, *(_cell(obj, column, now_ms) for column in columns), reason(obj.get("status") or {}))
+        for name, obj in named
+    ]
+    return [("NAME", *(column["name"].upper() for column in columns), _REASON.upper()), *sorted(rows)]
+
+
+def _cell(obj: Object, column: Mapping[str, Any], now_ms: int) -> str:
+    value: Any = obj
+    for key, field, wanted in _STEP.findall(column["jsonPath"]):
+        value = (value or {}).get(key)
+        if field:
+            value = next((item for item in value or () if item.get(field) == wanted), None)
+        if value is None:
+            return ""
+    return age(value, now_ms) if column["type"] == "date" else str(value)
+
+
+def reason(status: Mapping[str, Any]) -> str:
+    """Return the message of the Ready condition, or an empty string if nothing is wrong."""
+    ready = condition(status, "Ready")
+    return "" if ready.get("reason") == Reason.READY else str(ready.get("message", ""))
+
+
+def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
+    """Yield stand-in Topic objects for the topics that have none."""
+    parts = list(slices)
+    tenants = declaring_tenants(parts)
+    for name in sorted({*without_topic_object(parts, topic_names), *tenants}):
+        message = f"its Topic is in namespace {tenants[name]}" if name in tenants else RETAINED
+        states = [
+            state
+            for part in parts
+            if part.topic_name == name and not part.deleting
+            for state in part.partitions
+        ]
+        offline = sum(state.leader == NO_LEADER for state in states)
+        status = {
+            "partitions": len(states),
+            "replicas": max((len(transitions.target_of(partition)) for partition in states), default=0),
+            "underReplicated": sum(
+                len(partition.isr) < len(partition.replicas) - len(partition.adding) for partition in states
+            ),
+            "offline": offline,
+            "conditions": [{"type": "Ready", "status": str(not offline), "message": message}],
+        }
+        yield {"metadata": {"name": name}, "status": status}
+
+
+def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[int, str]:
+    """Return `cordoned`, `drained` or `leaving` for each broker that accepts no new partitions."""
+    marks: dict[int, str] = {}
+    if cluster is not None:
+        marks |= dict.fromkeys(cluster.cordoned, "cordoned") | dict.fromkeys(cluster.drained, "drained")
+    if state is not None:
+        marks |= dict.fromkeys(state.leaving, "leaving")
+    return marks
+
+
+def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: bool, mark: str = "") -> Row:
+    """Return the row of one broker.
+
+    If the cluster is not `supervised`, its Leases are stale. `process` is whether the broker's process runs, and `mark`
+    comes from `broker_marks`.
+    """
+    state = lease.state.value if lease.held and supervised else "stopped"
+    if state != "stopped" and not process:
+        state = "down"
+    elif state != "stopped" and not lease.writable:
+        state += ", cannot write"
+    if mark:
+        state += f", {mark}"
+    addresses = [
+        f"{host}:{port}" for name, (host, port) in lease.listeners.items() if name != INTERNAL_LISTENER
+    ]
+    http = f"{lease.http.host}:{lease.http.port}" if lease.http else ""
+    return (str(lease.broker_id), state, next(iter(addresses), ""), http, lease.rack or "", str(leads))
+
+
+def partition_rows(slices: Iterable[PartitionSet]) -> list[Row]:
+    """Return the partitions of a topic, in order."""
+    return [
+        (
+            str(number),
+            str(state.leader) if state.leader >= 0 else "none",
+            str(state.leader_epoch),
+            _ids(state.replicas),
+            _ids(state.isr_ids),
+            _ids(ref.broker_id for ref in state.elr),
+            ", ".join(partition_state(slice_, state)),
+        )
+        for slice_, number, state in partitions(slices)
+    ]
+
+
+def partition_objects(slices: Iterable[PartitionSet]) -> list[dict[str, Any]]:
+    """Return the partitions of a topic for JSON and YAML output."""
+    return [
+        {"partition": number, **state.to_object(), "state": partition_state(slice_, state)}
+        for slice_, number, state in partitions(slices)
+    ]
+
+
+def partition_state(slice_: PartitionSet, state: PartitionState) -> list[str]:
+    """Describe the problems and the running reassignment of a partition."""
+    found = []
+    if state.leader == NO_LEADER:
+        found.append("offline")
+    if len(state.isr) < len(state.replicas) - len(state.adding):
+        under_min = len(state.isr) < transitions.effective_min_isr(slice_.min_insync_replicas, state)
+        found.append("under min.insync.replicas" if under_min else "under-replicated")
+    if state.target:
+        found.append(f"waits to move to {_ids(state.target)}")
+    if transitions.is_moving(state):
+        missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
+        found.append(f"moving to {_ids(transitions.target_of(state))}")
+        if missing:
+            found.append(f"waiting for {_ids(missing)}")
+    return found
+
+
+def reassignments(slices: Iterable[PartitionSet]) -> list[str]:
+    """Return one line for each running or pending reassignment."""
+    return [
+        f"{slice_.topic_name}-{number}: {', '.join(partition_state(slice_, state))}"
+        for slice_, number, state in partitions(slices)
+        if transitions.is_reassigning(state) and not slice_.deleting
+    ]
+
+
+def is_automatic(rebalance: Rebalance) -> bool:
+    """Return whether the operator created a Rebalance."""
+    return rebalance.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
+
+
+def is_active(rebalance: Rebalance) -> bool:
+    """Return whether a Rebalance is moving partitions or is about to."""
+    over = rebalance.ended or rebalance.status.get("phase") == "Refused" or rebalance.plan == ()
+    return rebalance.mode is not RebalanceMode.DRY_RUN and not over
+
+
+def rebalance_line(rebalance: Rebalance, slices: Iterable[PartitionSet]) -> str:
+    """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
+    what = (
+        f"emptying {brokers_text(rebalance.leaving)}"
+        if rebalance.leaving
+        else "spreading partitions over all brokers"
+    )
+    if rebalance.plan is None:
+        return f"{what}: a plan is being computed"
+    found = {
+        (slice_.topic_name, number): state
+        for slice_, number, state in partitions(slices)
+        if not slice_.deleting
+    }
+    states = [(move, found.get((move.topic, move.partition))) for move in rebalance.plan]
+    unfinished = [
+        index
+        for index, (move, state) in enumerate(states)
+        if state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
+    ]
+    moved = max(len(rebalance.plan) - len(unfinished), rebalance.status.get("moved", 0))
+    return f"{what}: {moved} of {plural(len(rebalance.plan), 'partition')} moved, {remaining_work(rebalance, unfinished)}"
+
+
+def plan_line(rebalance: Rebalance) -> str:
+    """Summarize the plan of a Rebalance."""
+    if not rebalance.plan:
+        return str(rebalance.status.get("message", ""))
+    status = rebalance.status
+    moves = "1 partition moves" if len(rebalance.plan) == 1 else f"{len(rebalance.plan)} partitions move"
+    line = (
+        f"{moves}, {_to_copy(rebalance)}; the fullest broker is {status.get('spreadBefore')} % off the "
+        f"average, and {status.get('spreadAfter')} % afterwards"
+    )
+    later = status.get("later")
+    return f"{line}; {plural(later, 'more partition')} will move after that" if later else line
+
+
+def _to_copy(rebalance: Rebalance) -> str:
+    in_bucket = rebalance.status.get("inBucket", "0 B")
+    note = f" ({in_bucket} more are in the bucket)" if in_bucket != "0 B" else ""
+    return f"{rebalance.status.get('toCopy', '?')} to copy{note}, about {rebalance.status.get('estimatedSeconds', '?')} s"
+
+
+def brokers_text(broker_ids: Iterable[int]) -> str:
+    """Return `broker 3` or `brokers 3 and 4`."""
+    *others, last = map(str, sorted(broker_ids))
+    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
+
+
+def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> list[str]:
+    """Return the topics that have no Topic object, except internal topics."""
+    parts = [slice_ for slice_ in slices if not slice_.deleting]
+    served = {slice_.topic_name for slice_ in parts}
+    return sorted(served.difference(topic_names, INTERNAL_TOPICS, declaring_tenants(parts)))
+
+
+def declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
+    """Return the namespace of each visible topic whose Topic object is a tenant's."""
+    heads = (slice_ for slice_ in slices if slice_.slice_index == 0 and not slice_.deleting)
+    return {
+        slice_.topic_name: slice_.owner.namespace
+        for slice_ in heads
+        if slice_.owner is not None and slice_.owner.topic
+    }
+
+
+def partitions(slices: Iterable[PartitionSet]) -> Iterator[tuple[PartitionSet, int, PartitionState]]:
+    """Yield each partition with its slice and number, by topic and number."""
+    for slice_ in sorted(slices, key=lambda s: (s.topic_name, s.slice_index)):
+        for number, state in enumerate(slice_.partitions, slice_.first_partition):
+            yield slice_, number, state
+
+
+def _ids(broker_ids: Iterable[int]) -> str:
+    return ",".join(map(str, broker_ids))
+
+
+def partition_count(slices: Iterable[PartitionSet]) -> int:
+    """Count the partitions of the visible topics, except internal topics. The Cluster's status lags behind this count."""
+    visible = (slice_ for slice_ in slices if not slice_.deleting)
+    return sum(len(slice_.partitions) for slice_ in visible if slice_.topic_name not in INTERNAL_TOPICS)
+
+
+def leads(slices: Iterable[PartitionSet]) -> dict[int, int]:
+    """Return how many partitions each broker leads."""
+    counts: dict[int, int] = {}
+    for slice_ in slices:
+        if not slice_.deleting:
+            for state in slice_.partitions:
+                counts[state.leader] = counts.get(state.leader, 0) + 1
+    return counts
+
+
+def read_leases(objects: Iterable[Object]) -> list[BrokerLease]:
+    """Return the brokers' Leases ordered by id. Other Leases are skipped."""
+    found = []
+    for obj in objects:
+        try:
+            found.append(BrokerLease.from_object(obj))
+        except MALFORMED:
+            continue
+    return sorted(found, key=lambda lease: lease.broker_id)
+
+
+def condition(status: Mapping[str, Any], kind: str) -> dict[str, Any]:
+    """Return the condition of a type, or an empty dict."""
+    return next((c for c in status.get("conditions") or () if c.get("type") == kind), {})
+
+
+def problems(objects: Iterable[Object]) -> list[str]:
+    """Return a line for each object that is not ready, and for each other abnormal condition."""
+    lines = []
+    for obj in objects:
+        conditions = (obj.get("status") or {}).get("conditions") or ()
+        name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
+        name = f"{obj['kind']} {'/'.join(filter(None, (obj['metadata'].get('namespace'), name)))}"
+        found = [c for c in conditions if c["type"] == "Ready" and c["status"] == "False"]
+        reported = {c["reason"] for c in found}
+        found += [
+            c
+            for c in conditions
+            if c["status"] == ("False" if c["type"] in POSITIVE else "True")
+            and c["type"] not in _SUMMARIES
+            and c["reason"] not in reported
+        ]
+        # The reasons of `Restored` describe the source cluster, so they would mislead after this Cluster's name.
+        lines += [
+            f"{name}: {RESTORED if c['type'] == RESTORED else c['reason']}: {c['message']}" for c in found
+        ]
+    return lines
+
+
+def tenant_line(tenant: Mapping[str, Any]) -> str:
+    """Summarize an entry of `Cluster.status.tenants`."""
+    limits = tenant.get("limits") or {}
+    usage = (
+        f"{name} {used} of {limits[name]}" if name in limits else f"{name} {used}"
+        for name, used in tenant["usage"].items()
+    )
+    return f'tenant {tenant["namespace"]} (prefix "{tenant["prefix"]}"): {", ".join(usage)}'
+
+
+def bucket_line(status: Mapping[str, Any]) -> str:
+    """Summarize the state of a Cluster's bucket. The result is empty if there is no bucket or no report yet."""
+    reachable, protected = condition(status, REACHABLE), condition(status, PROTECTED)
+    if reachable.get("status") not in ("True", "False"):
+        return ""
+    parts = ["reachable" if reachable["status"] == "True" else f"cannot be used ({reachable['reason']})"]
+    parts.append(_PROTECTION.get(protected.get("reason", ""), "uploads are late"))
+    pressure = condition(status, DISK_PRESSURE)
+    if pressure:
+        parts.append(
+            "producers are rejected"
+            if pressure["reason"] == Reason.PRODUCERS_REFUSED
+            else "producers are throttled"
+        )
+    return f"bucket: {', '.join(parts)}"
+
+
+def bucket_problems(status: Mapping[str, Any]) -> list[str]:
+    """Return the messages of a Cluster's failing bucket conditions."""
+    found = [condition(status, kind) for kind in POSITIVE]
+    return [f"{entry['reason']}: {entry['message']}" for entry in found if entry.get("status") == "False"]
+
+
+def age(created: str | None, now_ms: int) -> str:
+    """Return the time since an RFC 3339 moment as kubectl shows it: 5s, 3m, 2h, 12d."""
+    if not created:
+        return ""
+    seconds = max(0, (now_ms - parse_time_ms(created)) // 1000)
+    for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size}{unit}"
+    return f"{seconds}s"

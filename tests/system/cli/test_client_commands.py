@@ -1,0 +1,447 @@
+"""`produce`, `consume`, `groups` and `topics` against `strandline dev`, as people and scripts call them."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pty
+import re
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import Result
+from confluent_kafka import Consumer, Producer
+from tests.harness.commands import PROGRAM, invoke, strandline
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
+from tests.harness.share_workers import holding_first_record
+from tests.harness.waiting import wait_for
+
+from strandline_cli.client.admin import topics as admin_topics
+from strandline_cli.client.connection import UnknownTopicError
+
+DEADLINE_S = 60
+PASSWORD = "geheim =\u00e4"
+
+
+class Shell:
+    """Runs commands in a folder of their own, with a cluster in the environment."""
+
+    def __init__(self, folder: Path, server: str, login: str) -> None:
+        self.folder = folder
+        self.server = server
+        self.login = login
+        self.environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")},
+            "PATH": f"{PROGRAM.parent}{os.pathsep}{os.environ['PATH']}",
+            "STRANDLINE_SERVER": server,
+        }
+
+    def run(self, *command: str, text: bytes = b"") -> Result:
+        return invoke(*command, stdin=text, folder=self.folder, STRANDLINE_SERVER=self.server)
+
+    def out(self, *command: str, text: bytes = b"") -> str:
+        return strandline(*command, stdin=text, folder=self.folder, STRANDLINE_SERVER=self.server)
+
+    def error(self, *command: str, text: bytes = b"", status: int = 1) -> str:
+        result = self.run(*command, text=text)
+        assert result.exit_code == status, result.output
+        return result.stderr.splitlines()[-1]
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    folder = tmp_path_factory.mktemp("client")
+    users = folder / "users.yaml"
+    strandline("users", "add", "alice", "--password-stdin", "--file", users, stdin=PASSWORD)
+    login = f"127.0.0.1:{reserve_ports()}"
+    options = ("--listener", f"SASL_PLAINTEXT://{login}", "--config", f"sasl_users_file={users}")
+    with DevCluster(folder / ".strandline", options=options) as cluster:
+        yield Shell(folder, cluster.bootstrap, login)
+
+
+def test_json_keeps_every_byte_of_a_record(shell: Shell) -> None:
+    line = json.dumps(
+        {
+            "keyBase64": "/wA=",
+            "value": None,
+            "headers": [{"key": "a", "value": "1"}, {"key": "a", "valueBase64": "gA=="}],
+            "timestamp": 1700000000000,
+        }
+    )
+    shell.out("produce", "bytes", "--json", text=line.encode())
+    first = shell.out("consume", "bytes", "--json")
+    shell.out("produce", "bytes-2", "--json", text=first.encode())
+    found = json.loads(shell.out("consume", "bytes-2", "--json"))
+    assert found == json.loads(line) | {"topic": "bytes-2", "partition": 0, "offset": 0}
+
+
+def on_a_terminal(shell: Shell, *command: str, typed: bytes = b"") -> str:
+    """Return what a command shows on a terminal."""
+    screen, terminal = pty.openpty()
+    os.write(screen, typed)
+    process = subprocess.Popen(
+        [str(PROGRAM), *command],
+        stdin=terminal,
+        stdout=terminal,
+        stderr=terminal,
+        cwd=shell.folder,
+        env=shell.environment,
+    )
+    os.close(terminal)
+    shown = b""
+    with contextlib.suppress(OSError):  # so does a terminal end
+        while data := os.read(screen, 4096):
+            shown += data
+    os.close(screen)
+    assert process.wait(DEADLINE_S) == 0
+    return shown.decode().replace("\r\n", "\n")
+
+
+def test_control_characters_of_records_do_not_reach_a_terminal(shell: Shell) -> None:
+    records = [b"\x1b[31mred\x07\xc2\x9b \xe2\x80\xae\tF\xc3\xb6hr", b"\xff\x9b"]
+    shell.out("produce", "odd", "--encoding", "binary", "--key", "\x1b", text=b"\n".join(records))
+    shown = on_a_terminal(shell, "consume", "odd", "--show", "key")
+    assert shown == "\\x1b\t\\x1b[31mred\\x07\\x9b \\u202e\tF\u00f6hr\n\\x1b\t\\xff\\x9b\n"
+    assert not re.search("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202e]", shell.out("consume", "odd", "--json"))
+    assert shell.run("consume", "odd").stdout_bytes == b"\n".join(records) + b"\n", "a pipe gets every byte"
+
+
+def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
+    lines = (json.dumps({"value": str(ms), "timestamp": 1_700_000_000_000 + ms}) for ms in (93, 94, 95))
+    shell.out("produce", "timed", "--json", text="\n".join(lines).encode())
+    shown = shell.out("consume", "timed", "--from", "1", "-n", "1", "--show", "value,time")
+    assert shown == "2023-11-14T22:13:20.094Z\t94\n"
+    assert shell.out("consume", "timed", "--from", shown.partition("\t")[0]) == "94\n95\n"
+
+
+def test_records_are_found_by_key_header_and_place(shell: Shell) -> None:
+    shell.out("produce", "mixed", "--key-separator", ":", text=b"a:1\nb:2\na:3\n")
+    shell.out("produce", "mixed", "--key", "b", "--header", "unit=m", text=b"4\n")
+    assert shell.out("consume", "mixed", "--key", "a") == "1\n3\n"
+    assert shell.out("consume", "mixed", "--header", "unit") == "4\n"
+    assert shell.out("consume", "mixed", "--header", "unit=km") == ""
+    assert "no record matches" in shell.run("consume", "mixed", "--key", "A").stderr
+    assert shell.out("consume", "mixed", "--from", "1", "--to", "3", "--show", "offset") == "1\t2\n2\t3\n"
+
+
+def test_a_group_is_moved_after_a_question_on_a_terminal(shell: Shell) -> None:
+    shell.out("produce", "asked", text=b"1\n2\n")
+    shell.out("consume", "asked", "--group", "careful")
+    reset = ("groups", "reset", "careful", "--to", "beginning")
+
+    def committed() -> int:
+        one = json.loads(shell.out("describe", "group", "careful", "-o", "json"))
+        return int(one["partitions"][0]["committed"])
+
+    with pytest.raises(AssertionError):
+        on_a_terminal(shell, *reset, typed=b"n\n")
+    assert committed() == 2
+    shown = on_a_terminal(shell, *reset, typed=b"y\n")
+    assert "WOULD BE" in shown
+    assert "Move group careful?" in shown
+    assert committed() == 0
+    assert "?" not in on_a_terminal(shell, *reset, "--yes")
+
+
+def completed(shell: Shell, line: str) -> list[str]:
+    """Return what bash offers behind a line, by the script that the docs tell people to load."""
+    script = f"""
+        eval "$(strandline completion bash)"
+        COMP_WORDS=({line} ''); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+        _strandline_completion strandline
+        printf '%s\\n' "${{COMPREPLY[@]}}"
+    """
+    done = subprocess.run(
+        ["bash", "-c", script],
+        capture_output=True,
+        text=True,
+        cwd=shell.folder,
+        env=shell.environment,
+        timeout=DEADLINE_S,
+        check=True,
+    )
+    assert done.stderr == ""
+    return done.stdout.split()
+
+
+def names_offered(shell: Shell, line: str) -> list[str]:
+    """Return the first completion that is not empty. A cluster that takes more than a second yields no names."""
+    return wait_for(lambda: completed(shell, line), lambda: line)
+
+
+def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
+    shell.out("produce", "tab", text=b"1\n")
+    shell.out("consume", "tab", "--group", "pressed")
+    assert {"list", "create"} <= set(completed(shell, "strandline topics"))
+    for line in (
+        "strandline consume",
+        "strandline describe topic",
+        "strandline produce --data-dir .strandline",
+    ):
+        assert "tab" in names_offered(shell, line), line
+    assert "pressed" in names_offered(shell, "strandline groups reset")
+    assert completed(shell, "strandline drain --data-dir .strandline") == ["0"]
+    assert completed(shell, "strandline consume --data-dir nowhere") == []
+    with socket.socket() as silent:  # takes connections, and says nothing
+        silent.bind(("127.0.0.1", 0))
+        silent.listen()
+        assert (
+            completed(shell, f"strandline groups describe --server 127.0.0.1:{silent.getsockname()[1]}") == []
+        )
+
+
+def test_the_status_of_a_remote_cluster_uses_the_kafka_protocol(shell: Shell) -> None:
+    assert shell.out("status").startswith(f"{shell.server}: 1 broker, ")
+    assert json.loads(shell.out("cluster", "health", "-o", "json"))["offline"] == 0
+    assert shell.out("status", "--data-dir", str(shell.folder / ".strandline")).startswith(
+        "cluster demo: ready True"
+    )
+
+
+def test_lists_and_descriptions_take_the_formats_of_kubectl(shell: Shell) -> None:
+    shell.out("create", "topic", "formats", "--partitions", "2")
+    for place in ((), ("--data-dir", str(shell.folder / ".strandline"))):
+        assert "topic/formats" in shell.out("get", "topics", "-o", "name", *place).split()
+        assert json.loads(shell.out("get", "topic", "formats", "-o=json", *place))["kind"] == "Topic"
+        assert "partitions: 2" in shell.out("get", "topic/formats", "-o", "yaml", *place)
+        assert shell.out("get", "brokers", "-o", "name", *place) == "broker/0\n"
+        narrow, wide = (shell.out("get", "brokers", "-o", form, *place) for form in ("table", "wide"))
+        assert len(wide.splitlines()[0]) > len(narrow.splitlines()[0])
+    shell.out("alter", "topic", "formats", "--partitions", "3", "--config", "retention.ms=1d")
+    found = json.loads(shell.out("describe", "formats", "-o", "json"))
+    assert (len(found["partitions"]), found["config"]["retention.ms"]) == (3, "86400000")
+    shell.out("topics", "alter", "formats", "--unset", "retention.ms")
+    assert shell.out("delete", "topic/formats") == "topic/formats deleted\n"
+
+
+def test_a_list_of_topics_counts_records_without_transaction_markers(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline_cli.commands.topics._COUNT_TIMEOUT_S", DEADLINE_S)
+    shell.out("create", "topic", "counted", "--partitions", "2")
+    producer = Producer({"bootstrap.servers": shell.server, "transactional.id": "counted"})
+    producer.init_transactions(DEADLINE_S)
+    producer.begin_transaction()
+    for partition in (0, 1, 1):
+        producer.produce("counted", b"record", partition=partition)
+    producer.commit_transaction(DEADLINE_S)
+    for place in ((), ("--data-dir", str(shell.folder / ".strandline"))):
+        header, row = shell.out("get", "topic", "counted", *place).splitlines()
+        assert row[header.index("RECORDS") :].split()[0] == "3"
+
+
+def test_invalid_input_is_reported_with_its_line(shell: Shell) -> None:
+    error = shell.error("produce", "lines", "--key-separator", ":", text=b"a:1\n\nb\n")
+    assert error == "Error: line 3 has no ':' between key and value (1 record written to lines)"
+    assert "line 1 has a byte that is not UTF-8" in shell.error("produce", "lines", text=b"caf\xe9\n")
+    assert "there is no such file" in shell.error("produce", "lines", "-f", "nothing.txt")
+
+
+def test_an_unknown_topic_is_an_error_and_stays_unknown(shell: Shell) -> None:
+    shell.out("topics", "create", "payments", "--partitions", "12", "--config", "retention.ms=7d")
+    assert 'there is no topic paymnets (did you mean "payments"?)' in shell.error("consume", "paymnets")
+    assert "there is no topic paymnets" in shell.error("topics", "delete", "payments", "paymnets")
+    names = [item["metadata"]["name"] for item in json.loads(shell.out("topics", "-o", "json"))["items"]]
+    assert "payments" in names
+    assert "paymnets" not in names
+    assert "retention.ms=604800000" in shell.out("topics", "describe", "payments")
+    assert "already exists" in shell.error("topic", "create", "payments")
+    assert shell.out("topics", "delete", "payments") == "topic/payments deleted\n"
+
+
+def test_the_data_dir_option_overrides_the_environment(shell: Shell) -> None:
+    shell.out("produce", "here", text=b"x")
+    listed = shell.out("topics", "--data-dir", ".strandline")
+    assert listed.startswith("NAME")
+    assert "UNPROTECTED" in listed
+    assert "UNPROTECTED" not in shell.out("topics")
+    assert "there is no cluster in nowhere" in shell.error("consume", "here", "--data-dir", "nowhere")
+
+
+@contextlib.contextmanager
+def following(shell: Shell, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run `consume --follow` as a terminal does, also where this process was told to ignore ctrl-C; it ends in any case."""
+    former = signal.signal(
+        signal.SIGINT, signal.default_int_handler
+    )  # what is ignored here would be ignored there
+    process = subprocess.Popen(
+        [str(PROGRAM), "consume", *arguments, "--follow"],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env=shell.environment,
+    )
+    signal.signal(signal.SIGINT, former)
+    with process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_ctrl_c_ends_a_follower_quietly_and_so_does_a_closed_pipe(shell: Shell) -> None:
+    shell.out("produce", "follow", text=b"1\n2\n")
+    with following(shell, "follow", "--from-beginning") as follower:
+        assert follower.stdout is not None
+        assert follower.stderr is not None
+        assert follower.stdout.readline() == b"1\n"
+        follower.send_signal(signal.SIGINT)
+        assert (follower.wait(DEADLINE_S), follower.stderr.read()) == (0, b"")
+    with following(shell, "follow", "--from-beginning") as follower:
+        assert follower.stdout is not None
+        assert follower.stderr is not None
+        assert follower.stdout.readline() == b"1\n"
+        follower.stdout.close()
+        shell.out("produce", "follow", text=b"3\n")
+        assert (follower.wait(DEADLINE_S), follower.stderr.read()) == (0, b"")
+
+
+def test_a_group_with_members_is_not_moved(shell: Shell) -> None:
+    shell.out("produce", "busy", text=b"1\n")
+    with following(shell, "busy", "--group", "workers") as member:
+        assert member.stdout is not None
+        assert member.stdout.readline() == b"1\n"
+        error = shell.error("groups", "reset", "workers", "--to", "end")
+        assert error.startswith("Error: group workers has 1 member (strandline); stop them first")
+        member.send_signal(signal.SIGINT)
+        assert member.wait(DEADLINE_S) == 0
+    assert "there is no group worker " in shell.error("groups", "describe", "worker")
+    assert "there is no group worker " in shell.error(
+        "groups", "reset", "workers", "worker", "--to", "beginning"
+    )
+    described = json.loads(shell.out("groups", "describe", "workers", "-o", "json"))
+    assert [(one["committed"], one["lag"]) for one in described["partitions"]] == [(1, 0)]
+
+
+def test_a_reset_creates_a_group_only_with_a_topic_and_says_so(shell: Shell) -> None:
+    shell.out("produce", "ahead", text=b"1\n2\n3\n")
+    assert "create it with --topic" in shell.error("groups", "reset", "auditors", "--to", "2")
+    reset = ("--topic", "ahead", "--to", "2")
+    assert "the reset creates it" in shell.run("groups", "reset", "auditors", *reset).stderr
+    typo = shell.run("groups", "reset", "auditros", *reset, "--dry-run")
+    assert 'there is no group auditros (did you mean "auditors"?)' in typo.stderr
+    assert "auditros" not in shell.out("groups")
+    assert "is a consumer group" in shell.error("groups", "reset", "auditors", *reset, "--type", "share")
+    assert shell.out("consume", "ahead", "--group", "auditors") == "3\n"
+    shell.out("produce", "aside", text=b"1\n")
+    assert "has no offsets in aside" in shell.error("groups", "delete", "auditors", "--topic", "aside")
+    shell.out("groups", "reset", "auditors", "--topic", "aside", "--to", "end")
+    shell.out("groups", "delete", "auditors", "--topic", "ahead")
+    assert json.loads(shell.out("groups", "list", "auditors", "-o", "json"))["topics"] == ["aside"]
+
+
+def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> None:
+    def rows(*command: str) -> list[list[str]]:
+        return [line.split() for line in shell.out(*command).splitlines()]
+
+    shell.out("produce", "jobs", text=b"0\n1\n2\n3\n")
+    shell.out("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1")
+    with holding_first_record(shell.server, "queue", "jobs", 3):
+        assert ["queue", "stable", "1", "jobs", "share"] in rows("groups")
+        assert ["jobs", "0", "1", "4", "1", "1"] in rows("groups", "describe", "queue")
+        assert ["queue", "stable", "1", "1", "share"] in rows("describe", "jobs")
+        assert "has 1 member (worker)" in shell.error("groups", "reset", "queue", "--to", "beginning")
+    assert "because it is a share group" in shell.error("consume", "jobs", "--group", "queue")
+    # Completion omits share groups if their separate request takes more than a second.
+    wait_for(lambda: "queue" in completed(shell, "strandline groups describe"))
+    assert ["jobs", "0", "1", "0"] in rows("groups", "reset", "queue", "--to", "beginning")
+    assert json.loads(shell.out("groups", "list", "queue", "-o", "json"))["lag"] == 4
+    shell.out("groups", "delete", "queue", "--topic", "jobs")
+    assert rows("groups", "describe", "queue") == [["share", "group", "queue:", "empty,", "0", "members"]]
+    shell.out("groups", "delete", "queue")
+    assert "there is no group queue" in shell.error("groups", "describe", "queue")
+
+
+def test_group_configs_are_set_shown_and_removed_before_and_after_the_group_exists(shell: Shell) -> None:
+    reset, lock = "share.auto.offset.reset", "share.record.lock.duration.ms"
+
+    def described() -> tuple[str, dict[str, str]]:
+        group = json.loads(shell.out("groups", "describe", "tuned", "-o", "json"))
+        return group["state"], group["config"]
+
+    shell.out("groups", "alter", "tuned", "--config", f"{reset}=earliest", "--config", f"{lock}=45s")
+    assert lock in shell.error("groups", "alter", "tuned", "--unset", reset, "--config", f"{lock}=1")
+    wait_for(lambda: f"{reset}=earliest, {lock}=45000" in shell.error("groups", "describe", "tuned"))
+    shell.out("produce", "tuning", text=b"1\n")
+    shell.out("groups", "reset", "tuned", "--type", "share", "--topic", "tuning", "--to", "end")
+    removed = shell.run("groups", "alter", "tuned", "--unset", lock, "--unset", "share.auto.ofset.reset")
+    assert f'does not set share.auto.ofset.reset (did you mean "{reset}"?)' in removed.stderr
+    wait_for(lambda: described() == ("empty", {reset: "earliest"}))
+    assert shell.out("groups", "describe", "tuned").endswith(f"\n{reset}=earliest\n")
+
+
+def test_a_login_comes_from_a_file_and_never_from_the_command_line(shell: Shell) -> None:
+    shell.out("produce", "secured", text=b"in\n")
+    file = shell.folder / "client.properties"
+    file.write_text(
+        f"# of a Java client\r\nbootstrap.servers: {shell.login}\r\nsecurity.protocol=SASL_PLAINTEXT\r\n"
+        "sasl.mechanism=SCRAM-SHA-512\r\nsasl.jaas.config=org.apache.kafka.ScramLoginModule required \\\r\n"
+        f'   username="alice" password="{PASSWORD}";\r\n',
+        encoding="utf-8-sig",
+    )
+    assert shell.out("consume", "secured", "--properties", str(file)) == "in\n"
+    file.write_text(file.read_text(encoding="utf-8-sig").replace(PASSWORD, "wrong"), encoding="utf-8")
+    assert "Authentication failed" in shell.error("consume", "secured", "--properties", str(file))
+    refused = shell.error("consume", "secured", "--property", "sasl.password=x", status=2)
+    assert "--properties FILE" in refused
+
+
+def test_an_unreachable_server_is_reported_with_the_next_step(shell: Shell) -> None:
+    with socket.socket() as silent:  # bound, so that nobody else answers there, and not listening
+        silent.bind(("127.0.0.1", 0))
+        server = f"127.0.0.1:{silent.getsockname()[1]}"
+        error = shell.error("consume", "any", "--bootstrap-server", server)
+    assert error.startswith(
+        f"Error: no connection to {server}: Connect to ipv4#{server} failed: Connection refused;"
+    )
+    assert "check --server" in error
+
+
+def test_a_consumer_that_is_stuck_before_its_first_commit_has_lag(shell: Shell) -> None:
+    shell.out("produce", "poison", text=b"1\n2\n3\n")
+    settings = {"group.id": "stuck", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    with contextlib.closing(Consumer({"bootstrap.servers": shell.server, **settings})) as consumer:
+        consumer.subscribe(["poison"])
+        assert consumer.poll(DEADLINE_S) is not None
+        listed = json.loads(shell.out("groups", "list", "stuck", "-o", "json"))
+        assert (listed["lag"], listed["topics"]) == (3, ["poison"])
+        assert json.loads(shell.out("describe", "poison", "-o", "json"))["consumers"][0]["lag"] == 3
+        assert shell.out("groups", "describe", "stuck").split()[-3:] == ["3", "rdkafka", "127.0.0.1"]
+
+
+def test_an_error_keeps_the_name_of_its_topic(shell: Shell) -> None:
+    shell.out("topics", "create", "BY_NAME")
+    error = shell.error("topics", "create", "BY_NAME")
+    assert error.startswith("Error: topic BY_NAME: ")
+    assert error.endswith("strandline topics describe BY_NAME")
+
+
+def test_describe_waits_for_a_broker_that_lags_the_store(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shell.out("topics", "create", "fresh", "--partitions", "1")
+    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("there is no topic fresh")] * 2
+
+    def find_topic_late(admin, name):
+        if errors:
+            raise errors.pop()
+        return find_topic(admin, name)
+
+    monkeypatch.setattr(admin_topics, "find_topic", find_topic_late)
+    result = shell.run("describe", "fresh", "--data-dir", str(shell.folder / ".strandline"))
+    assert (result.stderr, result.stdout.splitlines()[0]) == ("", "topic fresh: 1 partition, 0 records")
+    assert re.search(r"^0 +0 +0 +0 +0 +0 +0 +0 +- +-$", result.stdout, re.MULTILINE), result.stdout
+    assert "retention: 7 days\n" in result.stdout
+
+
+def test_produce_reads_a_pipe_that_is_named_as_a_file(shell: Shell) -> None:
+    read_end, write_end = os.pipe()
+    os.write(write_end, b"1\n2\n")
+    os.close(write_end)
+    with os.fdopen(read_end):
+        assert shell.out("produce", "piped", "-f", f"/dev/fd/{read_end}") == "2 records written to piped\n"

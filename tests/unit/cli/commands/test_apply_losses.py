@@ -1,0 +1,187 @@
+"""`strandline apply` and `dev --manifests` never remove brokers, access control or records silently."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from tests.harness.commands import invoke
+from tests.harness.operator.stored_cluster import StoredCluster
+
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC
+from strandline_cli.dev.folder_sync import FolderSync
+
+ROOT = Path(__file__).parents[4]
+USERS_EXAMPLE = ROOT / "manifests/examples/users.yaml"
+SECURED = {"replicas": 3, "kafkaAdmin": "None", "authorization": {"type": "simple"}}
+KEPT = {"cleanup.policy": "compact", "retention.ms": "-1"}
+
+
+def manifest(kind, name, /, **spec):
+    if kind == TOPIC:
+        spec["clusterRef"] = {"name": "any"}
+    obj = {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    return f"---\n{yaml.safe_dump(obj)}"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return StoredCluster(tmp_path / "data")
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "manifests").mkdir()
+    return tmp_path / "manifests"
+
+
+def apply(cluster, text, *options):
+    return invoke("apply", "-f", "-", "--data-dir", cluster.path, *options, stdin=text)
+
+
+def start_with(cluster, folder, **options):
+    """Return what `strandline dev --manifests` prints at its start."""
+    said = []
+    cluster.use(lambda store: FolderSync(folder, store, said.append, **options).sync())
+    return "\n".join(said)
+
+
+@pytest.mark.parametrize("kind", [TOPIC, CLUSTER])
+def test_a_manifest_without_the_paused_annotation_resumes_the_object(cluster, kind):
+    plain = manifest(kind, "demo", replicas=3)
+    paused = plain.replace("metadata:", 'metadata:\n  annotations: {strandline.io/paused: "true"}')
+    assert apply(cluster, paused).exit_code == 0
+    assert "unchanged" in apply(cluster, paused).stdout
+    assert "configured" in apply(cluster, plain).stdout
+    assert "strandline.io/paused" not in cluster.get(kind, "demo")["metadata"].get("annotations", {})
+    assert "unchanged" in apply(cluster, plain).stdout
+
+
+def test_the_first_manifest_works_under_any_name_and_says_what_it_removes(cluster):
+    result = apply(cluster, USERS_EXAMPLE.read_text())
+    assert (result.exit_code, cluster.spec["replicas"]) == (0, 1)
+    assert "warning: cluster/guarded: spec.replicas falls from 3 to 1" in result.stderr
+    assert "cluster/guarded unchanged" in apply(cluster, USERS_EXAMPLE.read_text()).stdout
+
+
+@pytest.mark.parametrize(
+    ("change", "loss"),
+    [
+        ({"replicas": 2}, "removes brokers"),
+        ({"authorization": None}, "spec.authorization is removed"),
+        ({"authorization": {"type": "simple", "allowEveryoneIfNoAclFound": True}}, "become public"),
+        ({"authorization": {"type": "simple", "superUsers": ["ops"]}}, "gains User:ops"),
+        ({"kafkaAdmin": "All"}, "spec.kafkaAdmin changes"),
+        ({"config": {"retention.ms": "1h"}}, "the default of retention.ms changes"),
+    ],
+)
+def test_only_the_same_name_or_force_may_give_something_up(cluster, change, loss):
+    assert apply(cluster, manifest(CLUSTER, "prod", **SECURED)).exit_code == 0
+    cluster.add_topic("orders")
+    before = cluster.spec
+    spec = {key: value for key, value in (SECURED | change).items() if value is not None}
+    rejected = apply(cluster, manifest(TOPIC, "other") + manifest(CLUSTER, "test", **spec))
+    assert (rejected.exit_code, loss in rejected.stderr) == (1, True), rejected.output
+    assert (cluster.spec, len(cluster.objects(TOPIC))) == (before, 1)
+    for name, options in (("prod", ["--dry-run"]), ("test", ["--force"])):
+        accepted = apply(cluster, manifest(CLUSTER, name, **spec), *options)
+        assert (accepted.exit_code, loss in accepted.stderr) == (0, True), accepted.output
+    assert cluster.spec != before
+
+
+def test_a_cluster_with_topics_is_not_new(cluster):
+    cluster.add_topic("orders")
+    assert apply(cluster, USERS_EXAMPLE.read_text()).exit_code == 1
+    assert apply(cluster, manifest(CLUSTER, "larger", replicas=4)).exit_code == 0
+
+
+def test_an_export_of_the_cluster_can_be_edited(cluster):
+    apply(cluster, manifest(CLUSTER, "prod", **SECURED))
+    exported = cluster.get(CLUSTER, "demo")
+    exported["spec"]["replicas"] = 2
+    assert apply(cluster, yaml.safe_dump(exported)).exit_code == 0
+
+
+def test_a_second_cluster_in_the_same_files_does_not_replace_the_first(cluster, folder):
+    text = manifest(CLUSTER, "prod", **SECURED) + manifest(CLUSTER, "test")
+    assert apply(cluster, text).exit_code == 1
+    (folder / "all.yaml").write_text(text)
+    for _ in range(2):
+        assert "Cluster test: would replace the running Cluster prod" in start_with(cluster, folder)
+        assert "authorization" in cluster.spec
+
+
+def test_manifests_of_another_cluster_remove_nothing(cluster):
+    apply(cluster, manifest(CLUSTER, "prod", **SECURED))
+    assert "spec.authorization is removed" in start_with(cluster, ROOT / "examples")
+    assert "authorization" in cluster.spec
+
+
+def test_the_examples_start_without_a_warning(cluster):
+    for _ in range(2):
+        said = start_with(cluster, ROOT / "examples")
+        assert "warning" not in said
+        assert "refused" not in said
+        cluster.settle()
+
+
+def test_command_line_defaults_override_the_manifests(cluster):
+    start_with(cluster, ROOT / "examples", config={"retention.ms": "-1"})
+    assert cluster.spec["config"] == {"retention.ms": "-1"}
+
+
+def test_an_impossible_scale_down_is_not_stored(cluster):
+    cluster.add_topic("orders", replicas=3)
+    rejected = apply(cluster, manifest(CLUSTER, "demo", replicas=2))
+    assert (rejected.exit_code, cluster.spec["replicas"]) == (1, 3)
+    together = apply(cluster, manifest(CLUSTER, "demo", replicas=2) + manifest(TOPIC, "orders", replicas=2))
+    assert (together.exit_code, cluster.spec["replicas"]) == (0, 2)
+    assert "topic/orders: spec.replicas falls from 3 to 2" in together.stderr
+
+
+def test_a_rejected_change_of_one_topic_applies_no_other(cluster):
+    cluster.add_topic("orders", partitions=4)
+    assert apply(cluster, manifest(TOPIC, "new") + manifest(TOPIC, "orders", partitions=2)).exit_code == 1
+    assert len(cluster.objects(TOPIC)) == 1
+
+
+@pytest.mark.parametrize("origin", ["retained", "created by a client"])
+def test_a_minimal_manifest_keeps_what_no_manifest_declared(cluster, origin):
+    labels = {"strandline.io/created-by": "kafka-admin"}
+    cluster.add_topic("orders", labels, partitions=4, replicas=3, config=KEPT)
+    if origin == "retained":
+        cluster.delete_topic("orders")
+    for _ in range(2):
+        result = apply(cluster, manifest(TOPIC, "orders"))
+        assert (result.exit_code, result.stderr) == (0, "")
+        cluster.settle()
+        spec = cluster.get(TOPIC, "orders")["spec"]
+        assert (spec["partitions"], spec["replicas"], spec["config"]) == (4, 3, KEPT)
+    assert result.stdout == "topic/orders unchanged\n"
+
+
+def test_a_setting_that_leaves_the_manifest_is_unset_with_a_warning(cluster):
+    apply(cluster, manifest(TOPIC, "orders", config=KEPT))
+    cluster.settle()
+    result = apply(cluster, manifest(TOPIC, "orders"))
+    assert "cleanup.policy changes from compact to delete" in result.stderr
+    assert "retention.ms changes from -1 to 604800000" in result.stderr
+    assert "config" not in cluster.get(TOPIC, "orders")["spec"]
+
+
+def test_a_renamed_topic_object_keeps_its_records(cluster, folder):
+    async def rename(store):
+        sync = FolderSync(folder, store, lambda _: None)
+        await sync.sync()
+        (folder / "t.yaml").write_text(
+            manifest(TOPIC, "renamed", topicName="orders", deletionPolicy="Delete")
+        )
+        await sync.sync()
+        await sync.sync()
+
+    cluster.add_topic("orders", deletionPolicy="Delete")
+    topic_id = cluster.get(TOPIC, "orders")["status"]["topicId"]
+    (folder / "t.yaml").write_text(manifest(TOPIC, "orders", deletionPolicy="Delete"))
+    cluster.use(rename)
+    cluster.settle()
+    assert cluster.get(TOPIC, "renamed")["status"]["topicId"] == topic_id
+    assert not any(one["spec"]["deleting"] for one in cluster.objects(PARTITION_SET))

@@ -1,0 +1,307 @@
+"""Input parsing of the record commands: lines, positions, properties, and the syntax of similar tools."""
+
+from __future__ import annotations
+
+import io
+import shlex
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+
+import click
+import pytest
+from click.core import ParameterSource
+from click.testing import CliRunner
+from confluent_kafka import KafkaError
+
+from strandline_cli.client.admin import groups, python_client
+from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.connection import Target, explain
+from strandline_cli.client.positions import Kind, Position, parse
+from strandline_cli.commands.produce import InputError, parse_json, read_lines
+from strandline_cli.commands.topic_contents import describe_retention
+from strandline_cli.main import main
+
+LINES = [b"high", "F\u00f6hr".encode(), b"mark 3"]
+CLEAN = "high\nF\u00f6hr\nmark 3\n"
+
+
+def lines(data: bytes, encoding: str | None = None) -> list[bytes]:
+    return [line for _, line in read_lines(io.BufferedReader(io.BytesIO(data)), encoding)]  # type: ignore[type-var]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        CLEAN.encode(),
+        CLEAN.rstrip("\n").encode(),
+        CLEAN.encode("utf-8-sig"),
+        CLEAN.encode("utf-8-sig").replace(b"mark", b"\xef\xbb\xbfmark"),
+        CLEAN.encode("utf-16"),
+        CLEAN.encode("utf-16-be"),
+        CLEAN.encode("utf-32"),
+        CLEAN.replace("\n", "\r\n").encode(),
+        CLEAN.replace("\n", "\r\n").encode("utf-16"),
+        CLEAN.replace("\n", "\r").encode(),
+        CLEAN.replace("\n", "\r\n", 1).encode(),
+        CLEAN.replace("\n", "\n  \n\n").encode(),
+    ],
+)
+def test_a_file_gives_the_same_records_however_it_was_saved(data: bytes) -> None:
+    assert lines(data) == LINES
+
+
+def test_other_encodings_are_named_and_bytes_stay_bytes() -> None:
+    assert lines(CLEAN.encode("cp1252"), "cp1252") == LINES
+    assert lines(b"\xff\0\r\n\xef\xbb\xbf", "binary") == [b"\xff\0", b"\xef\xbb\xbf"]
+    with pytest.raises(InputError) as found:
+        lines(CLEAN.encode("cp1252"))
+    assert found.value.args[1] == 2
+
+
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        (b"[", "one object per line"),
+        (b"3", "without --json"),
+        (b'{"vaule": 1}', 'did you mean "value"'),
+        (b'{"key": "a"}', 'no "value"'),
+        (b'{"valueBase64": "?"}', "not valid Base64"),
+        (b'{"value": 1, "headers": {"a": 1}}', "headers"),
+        (b'{"value": 1, "headers": [{"key": null, "value": "a"}]}', "headers"),
+        (b'{"value": 1, "timestamp": "now"}', "timestamp"),
+        (b'{"value": 1, "timestamp": 1700000000}', "write milliseconds"),
+    ],
+)
+def test_json_that_is_no_record_is_rejected_with_its_cause(line: bytes, why: str) -> None:
+    with pytest.raises(InputError, match=why.replace("?", r"\?")):
+        parse_json(line, [])
+
+
+def test_a_json_value_that_is_no_text_is_sent_as_json() -> None:
+    assert parse_json(b'{"key": 7, "value": {"b": [1]}}', []).value == b'{"b":[1]}'
+    assert parse_json(b'{"value": 1, "timestamp": "1700000000000"}', []).timestamp == 1_700_000_000_000
+
+
+@pytest.mark.parametrize(
+    ("text", "position"),
+    [
+        ("Earliest", Position(Kind.BEGINNING)),
+        ("end", Position(Kind.END)),
+        ("42", Position(Kind.OFFSET, 42)),
+        ("-10", Position(Kind.OFFSET, -10)),
+        ("1h30m", Position(Kind.TIME, 10_000_000 - 5_400_000)),
+        ("2:30Z", Position(Kind.TIME, 9_000_000)),
+        ("03:00:07+03:00", Position(Kind.TIME, 7000)),
+        ("1970-01-01T00:00+01:00", Position(Kind.TIME, 0)),
+        ("24h", Position(Kind.TIME, 0)),
+        ("@5", Position(Kind.TIME, 5)),
+        ("1970-01-01T00:00:07Z", Position(Kind.TIME, 7000)),
+        ("1970-01-01 01:00:07+01:00", Position(Kind.TIME, 7000)),
+    ],
+)
+def test_positions_accept_human_friendly_syntax(text: str, position: Position) -> None:
+    assert parse(text, 10_000_000) == position
+
+
+@pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm"])
+def test_an_ambiguous_position_is_rejected(text: str) -> None:
+    with pytest.raises(ValueError, match="write beginning, end"):
+        parse(text, 0)
+
+
+def reached(monkeypatch: pytest.MonkeyPatch, line: str) -> tuple[str, dict[str, object]]:
+    """Return the command that a line runs, and what is typed for it, without running it."""
+    found = []
+
+    def note(command: click.Command, ctx: click.Context) -> None:
+        if not isinstance(command, click.Group):
+            typed = {
+                name: value
+                for name, value in ctx.params.items()
+                if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
+            }
+            found.append((f"{command.callback.__module__}.{command.name}", typed))
+
+    monkeypatch.setattr(click.Command, "invoke", note)
+    done = CliRunner().invoke(main, line.split(), prog_name="strandline")
+    assert done.exit_code == 0, done.output
+    return found[0]
+
+
+@pytest.mark.parametrize(
+    ("habit", "meant"),
+    [
+        # kubectl
+        ("get topics", "topics list"),
+        ("get topic/orders -o=JSON", "topics list orders -o json"),
+        ("get -o wide nodes", "brokers list -o wide"),
+        ("get Cluster", "clusters list"),
+        ("delete topic orders", "topics delete orders"),
+        ("delete topics.strandline.io/orders", "topics delete orders"),
+        ("describe topic x", "topics describe x"),
+        ("describe x -o yaml", "topics describe x -o yaml"),
+        ("describe group readers", "groups describe readers"),
+        ("describe broker 0", "brokers describe 0"),
+        ("describe node 0", "brokers describe 0"),
+        ("describe nodes", "topics describe nodes"),
+        ("describe users", "topics describe users"),
+        ("describe groups", "groups describe"),
+        ("describe -o json", "clusters describe -o json"),
+        ("scale cluster demo --replicas=5", "scale cluster demo --replicas 5"),
+        ("create user alice --file users.yaml", "users add alice --file users.yaml"),
+        # rpk
+        ("topic list", "topics list"),
+        ("TOPIC List", "topics list"),
+        ("topic produce orders", "produce orders"),
+        ("topic consume orders -n 1", "consume orders -n 1"),
+        ("group seek readers --to start", "groups reset readers --to beginning"),
+        ("cluster health", "status"),
+        ("cluster info", "status"),
+        # kcat
+        ("-C -t orders -b h:1 -o beginning -e", "consume -t orders --server h:1 --from beginning"),
+        ("-b h:1 -t orders -P", "produce --server h:1 -t orders"),
+        ("-L -b h:1", "topics --server h:1"),
+        # Kafka's scripts
+        ("topics --create --topic orders --bootstrap-server h:1", "topics create -t orders --server h:1"),
+        ("groups --describe --group readers", "groups describe -g readers"),
+        ("groups --reset-offsets -g a --to-latest --execute", "groups reset -g a --to end --yes"),
+        ("topics --server h:1 list", "topics list --server h:1"),
+        ("--data-dir dev topics", "topics --data-dir dev"),
+        ("tail orders", "consume orders --follow"),
+    ],
+)
+def test_habits_of_other_tools_reach_the_command_that_is_meant(
+    monkeypatch: pytest.MonkeyPatch, habit: str, meant: str
+) -> None:
+    assert reached(monkeypatch, habit) == reached(monkeypatch, meant)
+
+
+@pytest.mark.parametrize(
+    ("typed", "answer"),
+    [
+        ("produec orders", 'did you mean "produce"'),
+        ("topics lsit", 'did you mean "list"'),
+        ("get topisc", 'did you mean "topics"'),
+        ("describe topik x", 'did you mean "topics"'),
+        ("describe orders groups", "kinds are topics, groups, brokers, clusters"),
+        ("describe acl x", "describe does not support acls; its kinds are topics"),
+        ("delete clusterstate demo", "List clusterstates with: strandline get clusterstates"),
+        ("get topics -o jsonpath={.items}", "pipe -o json into jq"),
+        ("produce orders hello", "echo hello | strandline produce orders"),
+        ("groups reset readers", "strandline groups reset readers --to beginning"),
+        ("topics alter orders", "strandline topics alter orders --config"),
+        ("delete topic", "list them with: strandline topics"),
+        ("delete -f topic.yaml", "use: strandline delete KIND NAME"),
+        ("create -f topic.yaml", "use: strandline apply -f FILE"),
+        ("apply topic.yaml", "as in -f topic.yaml"),
+        ("apply -f a.yaml b.yaml c.yaml", "as in -f a.yaml -f b.yaml -f c.yaml"),
+        ("apply", "as in -f FILE"),
+    ],
+)
+def test_an_unknown_command_suggests_the_right_one(typed: str, answer: str) -> None:
+    done = CliRunner().invoke(main, typed.split(), prog_name="strandline")
+    assert done.exit_code == 2
+    assert answer in done.output
+
+
+def test_help_and_version_also_work_as_commands() -> None:
+    for words, options in (
+        ("help topics list", "topics list --help"),
+        ("version", "--version"),
+        ("help", "-h"),
+    ):
+        first, second = (CliRunner().invoke(main, line.split(), prog_name="s") for line in (words, options))
+        assert (first.exit_code, first.output) == (0, second.output)
+
+
+def test_an_unreachable_advertised_address_is_reported() -> None:
+    """As on Kubernetes through `kubectl port-forward`: the first connection works, and those that follow do not."""
+    target = Target("127.0.0.1:9", Path("none"), {})
+    assert target.unreachable() == ""
+    for text in (
+        "127.0.0.1:9/bootstrap: Disconnected (after 4ms in state UP)",
+        "demo-broker-0.demo:9092/0: Failed to resolve: Name or service not known (after 1ms in state CONNECT)",
+    ):
+        target.failures.append(KafkaError(KafkaError._TRANSPORT, text))
+    assert "; broker 0 advertises demo-broker-0.demo:9092, which" in target.unreachable()
+    assert "Name or service not known. Kafka clients" in target.unreachable()
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"retention.ms": "604800000", "retention.bytes": "-1", "local.retention.ms": "-2"}, "7 days"),
+        ({"retention.ms": "5400000", "retention.bytes": "1024"}, "90 minutes or up to 1.0 KiB per partition"),
+        (
+            {"retention.ms": "-1", "local.retention.ms": "3600000"},
+            "unlimited; uploaded records stay on the volumes for 1 hour",
+        ),
+        ({"cleanup.policy": "", "retention.ms": "1"}, "unlimited"),
+        (
+            {"cleanup.policy": "compact", "retention.ms": "1", "local.retention.ms": "1"},
+            "the latest record of each key",
+        ),
+        (
+            {"cleanup.policy": "compact,delete", "retention.ms": "1000"},
+            "the latest record of each key, for 1 second",
+        ),
+    ],
+)
+def test_retention_is_described(settings: dict[str, str], text: str) -> None:
+    assert describe_retention(settings) == text
+
+
+def test_the_lag_of_an_offline_topic_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    committed = {("offline", 0): 1, ("partly", 0): 1, ("partly", 1): 1}
+    monkeypatch.setattr(groups, "committed_offsets", lambda *_: {"g": committed})
+    monkeypatch.setattr(groups, "end_offsets", lambda *_: {("partly", 0): 5})
+    monkeypatch.setattr(groups, "lags", lambda *_: {(("partly", 0), 1): 4})
+    group = groups.Group("g", "classic", "empty", 0, "", [])
+    assert groups.topic_lags(None, None, {"g": group}) == {"g": {"offline": None, "partly": 4}}
+
+
+def test_a_denial_does_not_name_the_request() -> None:
+    error = KafkaError(KafkaError.GROUP_AUTHORIZATION_FAILED, "FindCoordinator response error: Denied.")
+    assert explain(error) == "Denied; your user needs the permission Describe on the group"
+
+
+@pytest.mark.parametrize(
+    ("command", "kind"),
+    [
+        ("groups describe ''", "group"),
+        ("groups describe group/", "group"),
+        ("groups list g ''", "group"),
+        ("groups delete --group ''", "group"),
+        ("groups alter '' --config a=b", "group"),
+        ("groups reset '' --to end", "group"),
+        ("groups reset g --topic '' --to end", "topic"),
+        ("groups delete g --topic ''", "topic"),
+        ("topics describe ''", "topic"),
+        ("topics alter t --unset ''", "config"),
+        ("topics alter t --config =1", "config"),
+        ("topics create t --config ' =1'", "config"),
+        ("groups alter g --unset ' '", "config"),
+        ("consume ''", "topic"),
+        ("produce ''", "topic"),
+        ("transactions list --topic ''", "topic"),
+        ("transactions abort --topic '' --partition 0 --start-offset 0", "topic"),
+        ("transactions describe ''", "transaction"),
+        ("transactions abort ''", "transaction"),
+    ],
+)
+def test_an_empty_name_is_a_usage_error(command: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Target, "admin", lambda _: pytest.fail("the command tried to connect"))
+    monkeypatch.setattr(python_client, "connect", lambda _: pytest.fail("the command tried to connect"))
+    result = CliRunner().invoke(main, shlex.split(command))
+    assert result.exit_code == 2
+    assert f"the name of a {kind} must not be empty" in result.output
+
+
+def test_a_group_with_an_empty_name_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    listed = {name: groups.GroupListing(name, "classic", "empty") for name in ("", "g")}
+    monkeypatch.setattr(groups, "list_groups", lambda _: (listed, []))
+    monkeypatch.setattr(groups, "list_other_groups", lambda _: ({}, []))
+    found, (error,) = AllGroups(None, None, SimpleNamespace(use=nullcontext)).list_all()
+    assert list(found) == ["g"]
+    assert "empty name" in error

@@ -1,0 +1,105 @@
+"""`strandline topics undelete`, and the warning of `strandline topics delete`."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from tests.harness.commands import invoke
+from tests.harness.operator.stored_cluster import StoredCluster
+
+from strandline_broker.cluster.model import TOPIC
+from strandline_cli.commands.undelete import deletion_warnings
+from strandline_cli.store.layout import DataDir
+
+SPEC = {"partitions": 4, "replicas": 3, "config": {"cleanup.policy": "compact"}}
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return StoredCluster(tmp_path)
+
+
+def create_and_delete(cluster, name="orders", **spec):
+    cluster.add_topic(name, deletionPolicy="Delete", **spec)
+    topic_id = cluster.get(TOPIC, name)["status"]["topicId"]
+    cluster.delete_topic(name)
+    return topic_id
+
+
+def undelete(cluster, *words):
+    return invoke("topics", "undelete", *words, "--data-dir", cluster.path)
+
+
+def test_a_topic_comes_back_as_it_was(cluster):
+    topic_id = create_and_delete(cluster, topicName="Orders_v1", **SPEC)
+    assert (
+        undelete(cluster, "Orders_v1").stdout == "topic/Orders_v1 will be undeleted when the cluster starts\n"
+    )
+    cluster.settle()
+    (topic,) = cluster.objects(TOPIC)
+    assert (topic["status"]["topicId"], topic["status"]["replicas"]) == (topic_id, 3)
+    assert SPEC.items() <= topic["spec"].items()
+    assert "topic Orders_v1 is not deleted" in undelete(cluster, "Orders_v1").stderr
+
+
+def test_the_command_waits_until_the_controller_has_finished_the_deletion(cluster, monkeypatch):
+    cluster.add_topic("orders", deletionPolicy="Delete")
+    topic = cluster.get(TOPIC, "orders")
+    cluster.use(lambda store: store.delete_if(TOPIC, "orders", uid=topic["metadata"]["uid"]))
+
+    async def run_controller(_delay_s):
+        await asyncio.to_thread(cluster.settle)
+
+    monkeypatch.setattr(DataDir, "in_use", lambda _: True)
+    monkeypatch.setattr("strandline_cli.commands.undelete.asyncio", SimpleNamespace(sleep=run_controller))
+    assert undelete(cluster, "orders").output == "topic/orders undeleted\n"
+    cluster.settle()
+    assert cluster.get(TOPIC, "orders")["status"]["topicId"] == topic["status"]["topicId"]
+
+
+def test_the_command_reports_why_the_undelete_waits(cluster, monkeypatch):
+    create_and_delete(cluster)
+    cluster.add_topic("orders", replicas=4)
+    monkeypatch.setattr(DataDir, "in_use", lambda _: True)
+    monkeypatch.setattr("strandline_cli.commands.undelete.TIMEOUT_S", -1)
+    (ready,) = (one for one in cluster.get(TOPIC, "orders")["status"]["conditions"] if one["type"] == "Ready")
+    assert ready["status"] == "False"
+    assert undelete(cluster, "orders").stderr.endswith(f"stays in force: {ready['message']}\n")
+
+
+def test_a_new_topic_of_the_same_name_is_left_alone(cluster):
+    first = create_and_delete(cluster)
+    cluster.add_topic("orders", deletionPolicy="Delete")
+    taken = undelete(cluster, "orders")
+    assert (taken.exit_code, f"--id {first}" in taken.stderr) == (1, True)
+    cluster.delete_topic("orders")
+    assert undelete(cluster, "orders", "--id", first).exit_code == 0
+    cluster.settle()
+    assert cluster.get(TOPIC, "orders")["status"]["topicId"] == first
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        ("orders unknown", 1, "there is no deleted topic unknown"),
+        ("purged", 1, "it was purged"),
+        ("orders --id 7", 1, "no deleted topic orders has the id 7"),
+        ("orders --server broker.invalid:9092", 2, "Kafka's protocol cannot undelete a topic"),
+    ],
+)
+def test_a_rejected_command_changes_nothing(cluster, words, code, message):
+    create_and_delete(cluster)
+    create_and_delete(cluster, "purged", deletionGracePeriod="0s")
+    result = undelete(cluster, *words.split())
+    assert (result.exit_code, message in result.stderr) == (code, True), result.output
+    assert cluster.objects(TOPIC) == []
+
+
+def test_the_warning_names_the_grace_period_and_the_way_back(cluster):
+    cluster.add_topic("orders", deletionGracePeriod="7d")
+    cluster.add_topic("scratch", deletionPolicy="Delete", deletionGracePeriod="0s")
+    orders, scratch = asyncio.run(deletion_warnings(cluster.path, ["orders", "scratch"]))
+    assert "will be purged in 7d" in orders
+    assert "regardless of deletionPolicy Retain" in orders
+    assert orders.endswith(f"strandline topics undelete orders --data-dir {cluster.path}")
+    assert scratch == "the records of topic scratch will be purged at once and cannot be recovered"

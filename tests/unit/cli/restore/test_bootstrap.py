@@ -1,0 +1,424 @@
+"""`spec.bootstrap` with the real controller and restore, on a prepared bucket and without brokers."""
+
+import asyncio
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+from tests.harness.bootstrapping import site
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
+
+from strandline_broker.cluster import store as cluster_store
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    PARTITION_SET,
+    TOPIC,
+    new_object,
+)
+from strandline_broker.cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
+from strandline_cli.restore.runner import run_restore
+from strandline_cli.store import summary
+from strandline_operator.controller.elections import _list_numbers
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
+from strandline_tiered.keys import RecordName, TopicKeys
+from strandline_tiered.object_store import Rejected, Unavailable
+from strandline_tiered.restore import read_cluster
+
+RULE = {
+    "principal": "User:bob",
+    "permission": "Allow",
+    "operation": "Read",
+    "resourceType": "Topic",
+    "resourceName": "orders",
+    "patternType": "Literal",
+    "host": "*",
+}
+CLOSED = Contents(
+    authorization=True,
+    access_rules={"old.kafka-admin.0": {"managedBy": "kafka-admin", "rules": [RULE]}},
+    users=("bob",),
+    credentials={client_key("bob"): UserEntry("bob", {"SCRAM-SHA-512": {}}).encode()},
+    client_topics=("orders",),
+)
+SIMPLE = {"type": "simple"}
+
+
+class Bucket(MemoryStore):
+    """Calls `before` ahead of each request, and fails the test if a key gets a second content."""
+
+    def __init__(self):
+        super().__init__()
+        self.before = None
+        self.copies = 0
+        self._ever = {}
+
+    async def _request(self, operation, key):
+        if self.before is not None:
+            await self.before(operation, key)
+
+    async def put(self, key, content, **options):
+        await self._request("put", key)
+        await super().put(key, content, **options)
+        assert self._ever.setdefault(key, self.objects[key]) == self.objects[key], key
+
+    async def copy(self, source, key):
+        await self._request("copy", source.key)
+        await super().copy(source, key)
+        self.copies += 1
+
+    async def delete(self, keys):
+        await self._request("delete", "")
+        await super().delete(keys)
+
+    async def list(self, prefix, *, after=""):
+        await self._request("list", prefix)
+        async for info in super().list(prefix, after=after):
+            yield info
+
+
+async def put_record(bucket, cluster_id=OLD, contents=Contents(), sequence=1, **fields):  # noqa: B008 - frozen
+    record = ClusterRecord(cluster_id, "", "test", 1_700_000_000_000, contents, **fields)
+    await bucket.put(RecordName(1, sequence).key(cluster_id), (encode_record(record),))
+
+
+async def lost_cluster(**record):
+    bucket = Bucket()
+    await put_partition(bucket, ORDERS.partition(0), (0, 20, 60), high_watermark=71, claims=(4,))
+    await put_partition(bucket, ORDERS.partition(1), (0, 5, 10))
+    await put_topic(bucket, ORDERS, 2, config={"retention.ms": "-1"})
+    await put_offsets(bucket, 0, {"readers": {("orders", 0): 65}})
+    await put_topic(bucket, OFFSETS, 3)
+    await put_record(bucket, **record)
+    return bucket
+
+
+async def restored_ranges(bucket, new):
+    (orders,) = (one for one in await read_cluster(bucket, new.cluster_id) if one.keys.topic == "orders")
+    for one in orders.partitions:
+        assert all(entry.key(one.keys) in bucket.objects for entry in one.manifest.entries)
+    return [(one.manifest.log_start, one.manifest.end_offset) for one in orders.partitions]
+
+
+async def retain_from_20(bucket):
+    """Act as the old leader of partition 0, which uploads a segment and deletes its first one."""
+    first = next(key for key in sorted(bucket.objects) if key.startswith(ORDERS.partition(0).prefix))
+    before, bucket.before = bucket.before, None
+    await put_partition(bucket, ORDERS.partition(0), (20, 60, 80), sequence=2)
+    del bucket.objects[first]
+    return before
+
+
+def scenario(test):
+    """Run an async test on virtual time."""
+    return lambda tmp_path: run(test(tmp_path))
+
+
+@scenario
+async def test_topics_that_arrive_with_the_cluster_wait_and_then_adopt(tmp_path):
+    bucket = await lost_cluster()
+    async with site(tmp_path, bucket) as new:
+        spec = {"clusterRef": {"name": "test"}, "topicName": "orders"}
+        await new.store.create(TOPIC, new_object(TOPIC, "from-git", spec))
+        starting = asyncio.create_task(new.start_broker())
+        await asyncio.sleep(30)
+        (topic,) = new.view.topic_objects()
+        assert topic.status["conditions"][0]["reason"] == new.condition("Ready")["reason"] == "Restoring"
+        assert not any((starting.done(), new.view.leases, *new.view.partition_sets()))
+        status = await new.reaches("Completed")
+        await starting
+        await until(lambda: new.condition("Ready")["status"] == "True")
+        (topic,) = new.view.topic_objects()
+        assert (topic.name, topic.partitions, topic.config["retention.ms"]) == ("from-git", 2, "-1")
+        assert new.view.topic_by_name("orders").topic_id == ORDERS.topic_id
+        assert (status["knownGap"], status["offsetsMovedBack"], status["exactlyOnce"]) == (11, 1, False)
+        assert status["gaps"] == [{"topic": "orders", "partition": 0, "endOffset": 60, "highWatermark": 71}]
+        assert status["lastUploadTime"] in new.condition("Restored")["message"]
+        assert "Exactly-once does not hold" in new.condition("Restored")["message"]
+
+
+@scenario
+async def test_topics_wait_for_a_lagging_watch_of_partition_sets(tmp_path):
+    async with site(tmp_path, await lost_cluster()) as new:
+        apply = new.view.apply
+        new.view.apply = lambda kind, event: None if kind == PARTITION_SET else apply(kind, event)
+        await new.made.create_topic("orders")
+        await new.reaches("Completed")
+        await asyncio.sleep(5)
+        assert (await new.store.get(TOPIC, "orders"))["spec"]["config"] == {"retention.ms": "-1"}
+
+
+@scenario
+async def test_an_empty_bucket_starts_empty_unless_a_restore_is_required(tmp_path):
+    async with site(tmp_path, Bucket(), bootstrap={"fromBucket": "Required"}) as new:
+        assert (await new.reaches("Stalled"))["reason"] == "NotFound"
+        assert new.condition("Stalled")["status"] == "True"
+        await new.change(bootstrap={"fromBucket": "IfPresent"})
+        assert "started empty" in (await new.reaches("Skipped"))["message"]
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [(Rejected("AccessDenied", "no"), "BucketRejected"), (Unavailable("no"), "BucketUnreachable")],
+)
+def test_a_bucket_that_fails_is_not_an_empty_bucket(tmp_path, error, reason):
+    async def fail(operation, key):
+        raise error
+
+    async def test():
+        bucket = await lost_cluster()
+        bucket.before = fail
+        async with site(tmp_path, bucket) as new:
+            assert (await new.reaches("Stalled"))["reason"] == reason
+            bucket.before = None
+            assert (await new.reaches("Completed"))["topics"] == 1
+
+    run(test())
+
+
+@scenario
+async def test_an_ambiguous_bucket_lists_the_candidates_and_waits_for_an_id(tmp_path):
+    bucket, empty = await lost_cluster(), UUID(int=77)
+    await put_record(bucket, empty)
+    async with site(tmp_path, bucket) as new:
+        status = await new.reaches("Stalled")
+        assert status["reason"] == "Ambiguous"
+        assert all(str(one) in status["message"] for one in (OLD, empty))
+        await new.change(bootstrap={"fromBucket": "IfPresent", "clusterId": str(OLD).upper()})
+        assert (await new.reaches("Completed"))["sourceClusterId"] == str(OLD)
+
+
+@scenario
+async def test_only_an_explicit_id_restores_a_deleted_cluster(tmp_path):
+    bucket = await lost_cluster(deleted_at_ms=5)
+    async with site(tmp_path, bucket) as new:
+        assert f"{OLD} (test, deleted at" in (await new.reaches("Skipped"))["message"]
+    async with site(tmp_path, bucket, bootstrap={"fromBucket": "IfPresent", "clusterId": str(OLD)}) as new:
+        await new.reaches("Completed")
+
+
+@scenario
+async def test_an_interrupted_restore_resumes_with_a_new_plan_and_is_no_candidate(tmp_path):
+    bucket = await lost_cluster()
+    async with site(tmp_path, bucket) as new:
+
+        async def hang(operation, key):
+            if key.endswith(".offsets"):
+                await asyncio.Event().wait()
+
+        bucket.before = hang
+        await new.reaches("Restoring")
+        await until(lambda: "progress" in new.status)
+        await new.kill_restore()
+        assert [one.cluster_id for one in await read_clusters(bucket) if one.is_complete] == [OLD]
+        await new.change(bootstrap={"fromBucket": "Never"})  # Too late, because the copy has begun.
+        await retain_from_20(bucket)
+        assert (await new.reaches("Completed"))["attempt"] == 2
+        assert await restored_ranges(bucket, new) == [(20, 80), (0, 10)]
+        assert bucket.copies == 5
+        assert (
+            sum(key.startswith(str(new.cluster_id)) and key.endswith(".seg") for key in bucket.objects) == 4
+        )
+
+
+@scenario
+async def test_an_attempt_that_was_replaced_deletes_and_completes_nothing(tmp_path):
+    bucket, resume = await lost_cluster(), asyncio.Event()
+
+    async def pause_once(operation, key):
+        if key.endswith(".topic"):
+            bucket.before = None
+            await resume.wait()
+
+    bucket.before = pause_once
+    async with site(tmp_path, bucket) as new:
+        zombie = asyncio.create_task(run_restore(new.platform, "test"))
+        await until(lambda: bucket.before is None)
+        status = await new.reaches("Completed")
+        before = set(bucket.objects)
+        resume.set()
+        await zombie
+        assert before <= bucket.objects.keys()
+        assert new.view.state.restore.fields == status
+
+
+@scenario
+async def test_a_restore_that_dies_at_any_write_of_the_store_completes_later(tmp_path):
+    for fatal in range(1, 9):
+        bucket = await lost_cluster(contents=CLOSED)
+        async with site(tmp_path, bucket, authorization=SIMPLE) as new:
+            new.platform = replace(new.platform, store=LosesResponse(new.store, fatal))
+            new.start_restore()
+            await until(lambda new=new: new.status.get("phase") == "Completed")
+            assert new.platform.store.writes >= fatal
+            counts = [len((await new.store.list(kind))[0]) for kind in (PARTITION_SET, TOPIC, ACCESS_RULES)]
+            assert counts == [2, 1, 1]
+
+
+class LosesResponse:
+    """A cluster store whose n-th write takes effect and then fails."""
+
+    def __init__(self, store, number):
+        self._store, self._number, self.writes = store, number, 0
+
+    def __getattr__(self, name):
+        async def write(*arguments, **options):
+            result = await getattr(self._store, name)(*arguments, **options)
+            self.writes += 1
+            if self.writes == self._number:
+                raise cluster_store.Unavailable("the response was lost")
+            return result
+
+        return write if name in ("create", "patch_if", "delete_if") else getattr(self._store, name)
+
+
+@scenario
+async def test_a_source_that_deletes_a_segment_during_the_copy_is_planned_again(tmp_path):
+    bucket = await lost_cluster()
+
+    async def on_first_copy(operation, key):
+        if operation == "copy":
+            await retain_from_20(bucket)
+
+    bucket.before = on_first_copy
+    async with site(tmp_path, bucket) as new:
+        status = await new.reaches("Completed")
+        assert (status["attempt"], status["sourceStillWriting"], status["offsetsMovedBack"]) == (1, True, 0)
+        assert status["progress"]["segmentsCopied"] == status["progress"]["segmentsTotal"] == 4
+        assert await restored_ranges(bucket, new) == [(20, 80), (0, 10)]
+
+
+@scenario
+async def test_a_lost_object_stalls_until_its_topic_is_skipped(tmp_path):
+    bucket, other = await lost_cluster(), TopicKeys(OLD, "other", UUID(int=9))
+    await put_partition(bucket, other.partition(0), (0, 5, 10))
+    await put_topic(bucket, other, 1)
+    del bucket.objects[
+        max(key for key in bucket.objects if key.startswith(other.prefix) and key.endswith(".seg"))
+    ]
+    async with site(tmp_path, bucket) as new:
+        status = await new.reaches("Stalled")
+        assert status["reason"] == "Damaged"
+        assert "topic other" in status["message"]
+        await new.change(bootstrap={"fromBucket": "IfPresent", "skipTopics": ["other", "unknown"]})
+        assert (await new.reaches("Completed"))["skippedTopics"] == [f"other-{other.topic_id}"]
+        assert not any(key.startswith(f"{new.cluster_id}/topics/other") for key in bucket.objects)
+
+
+@scenario
+async def test_a_cluster_with_state_is_never_restored(tmp_path):
+    async with site(tmp_path, await lost_cluster(), bootstrap={}) as new:
+        await new.start_broker()
+        await until(lambda: new.view.topics)
+        await new.change(bootstrap={"fromBucket": "Required"})
+        await new.store.delete_if(CLUSTER_STATE, "test", uid=new.view.state.uid)
+        await asyncio.sleep(20)
+        assert new.view.state.restore is None
+        assert new.condition("Ready")["status"] == "True"
+
+
+@scenario
+async def test_a_closed_cluster_does_not_come_back_open(tmp_path):
+    bucket = await lost_cluster(contents=CLOSED, next_producer_id_block=1 << 40)
+    async with site(tmp_path, bucket) as new:
+        assert (await new.reaches("Stalled"))["reason"] == "AuthorizationRequired"
+        assert bucket.copies == 0
+        await new.change(authorization=SIMPLE)
+        status = await new.reaches("Completed")
+        assert (status["acls"], status["users"], status["accessStateTime"]) == (1, 1, "2023-11-14T22:13:20Z")
+        assert (await new.store.get(ACCESS_RULES, "test.kafka-admin.0"))["spec"]["rules"] == [RULE]
+        assert [one.name for one in entries_of(await read_credentials(new.store, "test")).values()] == ["bob"]
+        assert next(new.view.topic_objects()).created_by_kafka_admin
+        assert new.view.state.next_producer_id_block > 1 << 40
+
+
+@scenario
+async def test_a_damaged_record_is_not_replaced_by_an_older_one(tmp_path):
+    bucket = await lost_cluster()
+    await bucket.put(RecordName(1, 2).key(OLD), (b"damaged",))
+    async with site(tmp_path, bucket) as new:
+        assert (await new.reaches("Stalled"))["reason"] == "Damaged"
+
+
+@scenario
+async def test_a_source_is_only_read_and_brings_no_credentials(tmp_path):
+    source, own = await lost_cluster(contents=CLOSED), Bucket()
+
+    async def read_only(operation, key):
+        assert operation == "list"
+
+    source.before = read_only
+    bootstrap = {"fromBucket": "Required", "source": {"prefix": "production"}}
+    async with site(tmp_path, own, source=source, bootstrap=bootstrap, authorization=SIMPLE) as new:
+        status = await new.reaches("Completed")
+        assert (status["acls"], status["users"], status["usersWithoutPassword"]) == (1, 0, ["bob"])
+        assert await restored_ranges(own, new) == [(0, 60), (0, 10)]
+        assert not await read_credentials(new.store, "test")
+
+
+@scenario
+async def test_never_cancels_a_restore_that_has_not_begun(tmp_path):
+    async with site(tmp_path, await lost_cluster(contents=CLOSED)) as new:
+        await new.reaches("Stalled")
+        await new.change(bootstrap={"fromBucket": "Never"})
+        await new.reaches("Skipped")
+
+
+@scenario
+async def test_the_report_dates_the_records_and_not_only_the_manifest(tmp_path):
+    async with site(tmp_path, await lost_cluster()) as new:
+        status = await new.reaches("Completed")
+        times = status["newestRecordTime"], status["lastUploadTime"]
+        assert times == ("2023-11-14T22:13:20Z", "2023-11-14T22:30:00Z")
+        lines = summary.problems([await new.store.get(CLUSTER, "test")])
+        (line,) = (one for one in lines if one.startswith("Cluster test: Restored: "))
+        assert "The newest record is from {}. Nothing was uploaded after {}.".format(*times) in line
+
+
+@scenario
+async def test_restored_replicas_are_separated_across_racks(tmp_path):
+    bucket = Bucket()
+    await put_topic(bucket, ORDERS, 6, replicas=2)
+    await put_record(bucket)
+    racks = "aabb"
+    (tmp_path / "token").write_text("a token for the brokers of this test")
+
+    def start(broker_id):
+        host = new.made.machines.host(broker_id)
+        return new.start_broker(
+            broker_id=broker_id,
+            rack=racks[broker_id],
+            listeners=f"PLAINTEXT://{host}:0,INTERNAL://{host}:0",
+            listener_security_protocol_map="INTERNAL:PLAINTEXT",
+            inter_broker_listener_name="INTERNAL",
+            inter_broker_token_file=tmp_path / "token",
+        )
+
+    def fewest_racks():
+        states = [
+            one
+            for part in new.view.partition_sets()
+            if part.topic_name == "orders"
+            for one in part.partitions
+        ]
+        return min(len({racks[broker] for broker in one.replicas}) for one in states)
+
+    async with site(tmp_path, bucket, replicas=4) as new:
+        await new.reaches("Completed")
+        assert fewest_racks() == 1
+        # The controller must find all brokers at once, because it would rebalance for a late one anyway.
+        await new.made.stop_controller()
+        await asyncio.gather(*map(start, range(4)))
+        await new.made.start_controller()
+        new.view = new.made.controller.view
+        await until(lambda: new.view.state is not None and new.view.state.spread_over == {0, 1, 2, 3})
+        assert fewest_racks() == 2
+
+
+def test_the_event_for_many_restored_partitions_gives_a_range():
+    assert _list_numbers(list(range(50))) == "0 to 49"
+    assert _list_numbers([*range(10), 11]) == "0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11"
