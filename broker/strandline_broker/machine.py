@@ -77,7 +77,7 @@ _ID_SEPARATOR: Final = "+"  # not legal in a topic name
 class TxnPartition(NamedTuple):
     """A partition of a transaction.
 
-    `topic_id` is `NO_TOPIC_ID` for internal topics, which are never deleted, and before format version 3.
+    `topic_id` is `NO_TOPIC_ID` for internal topics, which are never deleted, and before format version 5.
     """
 
     topic: str

@@ -419,7 +419,7 @@ def test_a_topic_that_is_no_longer_compacted_is_offloaded(tmp_path):
 
 def test_uploads_begin_when_every_broker_has_the_format_version(tmp_path, monkeypatch):
     async def scenario():
-        monkeypatch.setattr(registration, "FORMAT_VERSION", 3)
+        monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
         async with table(tmp_path, MemoryStore()) as topic:
             await topic.put(b"key", b"1")
             await topic.clean(rounds=1)

@@ -115,7 +115,7 @@ def test_the_protocol_is_off_while_a_broker_has_an_older_format(tmp_path, monkey
             assert (await describe_consumer_group(client)).error_code is ErrorCode.UNSUPPORTED_VERSION
             assert not broker.groups.shard("g").has_group("g")
 
-    monkeypatch.setattr(registration, "FORMAT_VERSION", 3)
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
     run(scenario())
 
 

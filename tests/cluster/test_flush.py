@@ -297,7 +297,7 @@ def test_offline_partitions_and_old_brokers_are_named_and_the_rest_is_uploaded(t
             assert await cluster.end() == 2
 
             with pytest.MonkeyPatch.context() as old:
-                old.setattr(registration, "FORMAT_VERSION", 3)
+                old.setattr(registration, "FORMAT_VERSION", 2)
                 old.setattr("strandline_broker.tiering.flush.FlushService.run", lambda self: asyncio.sleep(0))
                 await three.start(broker_id)
             await until(lambda: three.leader(1) is not None)

@@ -520,5 +520,5 @@ def test_both_apis_are_off_while_a_broker_has_an_older_format(tmp_path, monkeypa
             assert (await a.fetch()).error_code is ErrorCode.UNSUPPORTED_VERSION
             assert (await a.member.acknowledge(a.client, {})).error_code is ErrorCode.UNSUPPORTED_VERSION
 
-    monkeypatch.setattr(registration, "FORMAT_VERSION", 4)
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
     run(scenario())

@@ -399,5 +399,5 @@ def test_share_groups_are_off_while_a_broker_has_an_older_format(tmp_path, monke
                 assert response.error_code is ErrorCode.UNSUPPORTED_VERSION
             assert not broker.groups.shard("g").has_group("g")
 
-    monkeypatch.setattr(registration, "FORMAT_VERSION", 4)
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
     run(scenario())

@@ -139,7 +139,7 @@ def test_a_restore_into_older_brokers_reports_share_groups_and_keeps_the_rest(tm
             await flush(place, broker)
             assert not place.condition("ShareGroupsNotRestored")
 
-        monkeypatch.setattr(registration, "FORMAT_VERSION", 3)
+        monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
         async with site(tmp_path, bucket) as place:
             _, broker, client = await started(place, "Completed")
             await until(lambda: place.condition("Ready").get("status") == "True")

@@ -179,5 +179,5 @@ def test_the_state_topic_is_not_requested_while_a_broker_lacks_share_groups(tmp_
                 await broker.share_state.initialize(KEYS[0], 1, 0)
             assert not broker.view.state.uses_share_groups
 
-    monkeypatch.setattr(registration, "FORMAT_VERSION", 4)
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 2)
     run(scenario())

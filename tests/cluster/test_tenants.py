@@ -513,7 +513,7 @@ async def test_a_restart_never_gives_a_tenant_the_limits_of_another_selector(sit
 
 @with_tenants("shop")
 async def test_tenancy_is_suspended_without_authorization_or_with_an_old_broker(site):
-    old = BrokerLease(7, "", 1, {}, cluster="test", format_version=3).to_object()
+    old = BrokerLease(7, "", 1, {}, cluster="test", format_version=2).to_object()
     site.user("shop")
     for number, authorization in enumerate(
         (None, {**AUTHORIZATION, "allowEveryoneIfNoAclFound": True}, AUTHORIZATION)

@@ -15,18 +15,11 @@ from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from strandline_broker.cluster.model import (
-    NO_LEADER,
-    SHARE_GROUPS_VERSION,
-    BrokerLease,
-    BrokerPhase,
-    PartitionState,
-)
+from strandline_broker.cluster.formats import FORMAT_5
+from strandline_broker.cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
 from strandline_broker.cluster.view import ClusterCache
 
 _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
-
-_FORMAT_WITH_CONSUMER_GROUPS = 4
 
 
 class BrokerAddress(NamedTuple):
@@ -62,12 +55,12 @@ def transaction_version(view: ClusterCache) -> int:
 
 def group_version(view: ClusterCache) -> int:
     """Return 1 if every broker, even one that is down, can load consumer groups (KIP-848), and 0 otherwise."""
-    return int(view.format_version >= _FORMAT_WITH_CONSUMER_GROUPS)
+    return int(view.format_version >= FORMAT_5)
 
 
 def share_version(view: ClusterCache) -> int:
     """Return 1 if every broker, even one that is down, supports share groups (KIP-932), and 0 otherwise."""
-    return int(view.format_version >= SHARE_GROUPS_VERSION)
+    return int(view.format_version >= FORMAT_5)
 
 
 def controller_id(view: ClusterCache, listener: str, own_id: int = -1) -> int:

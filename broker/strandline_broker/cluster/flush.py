@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import orjson
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.cluster.model import (
     BUCKET_READY,
@@ -33,8 +34,6 @@ ANNOTATION_REQUEST: Final = f"{GROUP}/flush"
 """On the Cluster. Every new value requests a flush."""
 ANNOTATION_DELETION_MARKED: Final = f"{GROUP}/deletion-marked"
 """On ClusterState: the UID of the Cluster whose deletion is marked in the bucket."""
-FLUSH_VERSION: Final = 4
-"""Brokers take part in a flush from this format version on."""
 MAX_OPTED_OUT: Final = 50
 MAX_PROBLEMS: Final = 20
 MAX_PROBLEM_LENGTH: Final = 400
@@ -238,7 +237,7 @@ def problems(
         report = report_of(lease)
         if not report.belongs_to(flush):
             report = FlushReport()
-        if lease is not None and lease.format_version < FLUSH_VERSION:
+        if lease is not None and lease.format_version < FORMAT_5:
             reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"
             found.append(describe(reason, _names(own)) if own else reason)
         elif not own or report.covered == coverage(own):

@@ -39,6 +39,7 @@ from uuid import UUID, uuid5
 
 import orjson
 
+from strandline_broker.cluster.formats import FORMAT_2, FORMAT_5, released_format
 from strandline_broker.cluster.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
     ANNOTATION_RESTORE,
@@ -110,17 +111,6 @@ ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
 TOPIC_FINALIZER: Final = f"{GROUP}/topic"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
-
-FORMAT_VERSION: Final = 5
-"""The version of stored and inter-broker formats that this broker announces (docs/formats.md, "Format versions")."""
-UNANNOUNCED_FORMAT_VERSION: Final = 2
-"""Assumed for a broker whose Lease announces no format version."""
-HIDDEN_PARTITIONS_VERSION: Final = 3
-"""From this format version on, hidden partitions are replicated and transactions track topic ids."""
-COMPACTED_MANIFESTS_VERSION: Final = 4
-"""From this format version on, compacted topics are uploaded to the bucket."""
-SHARE_GROUPS_VERSION: Final = 5
-"""From this format version on, share groups and their state may be created."""
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
@@ -1089,7 +1079,7 @@ class BrokerLease:
     transaction_version: int = 0
     stuck_transactions: str = ""
     flush: str = ""
-    format_version: int = UNANNOUNCED_FORMAT_VERSION
+    format_version: int = FORMAT_2
     certificate: str = ""
     cluster: str = ""
     lease_duration_ms: int = 10_000
@@ -1150,7 +1140,7 @@ class BrokerLease:
             transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
             format_version=format_version,
             stuck_transactions=annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "")
-            if format_version > UNANNOUNCED_FORMAT_VERSION
+            if format_version >= FORMAT_5
             else "",
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
@@ -1219,13 +1209,13 @@ def _announced_format_version(annotations: Mapping[str, str], transitions: int) 
     """
     version, _, announced_at = annotations.get(ANNOTATION_FORMAT_VERSION, "").partition("/")
     if version.isdecimal() and announced_at == str(transitions):
-        return int(version)
-    return UNANNOUNCED_FORMAT_VERSION
+        return released_format(int(version))
+    return FORMAT_2
 
 
 def lowest_format_version(leases: Iterable[BrokerLease]) -> int:
     """Return the highest format version that every broker supports, including brokers that are down."""
-    return min((lease.format_version for lease in leases), default=UNANNOUNCED_FORMAT_VERSION)
+    return min((lease.format_version for lease in leases), default=FORMAT_2)
 
 
 _MAX_UNOPENED_CHARACTERS: Final = 4_000

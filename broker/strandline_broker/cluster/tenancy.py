@@ -21,6 +21,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from strandline_broker.cluster import topic_config
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.model import MALFORMED, Cluster, ClusterState, Topic, TopicOwner
 from strandline_broker.security.acl import AclRule, Operation, PatternType, ResourceType
 
@@ -30,8 +31,6 @@ MAX_TENANTS: Final = 100
 """Each tenant costs the operator two watches."""
 DEFAULT_MAX_USERS: Final = 100
 """The credentials of all Users share one Secret, which a single tenant must not fill."""
-TENANTS_VERSION: Final = 4
-"""Brokers of older format versions ignore the owners of topics and the limits of tenants."""
 ACCESS_TENANT: Final = "Tenant"
 
 _NAMESPACE_PLACEHOLDER: Final = "<namespace>"
@@ -202,11 +201,11 @@ def is_named(cluster: Cluster, namespace: str) -> bool:
     )
 
 
-def obstacle_of(cluster: Cluster, format_version: int = TENANTS_VERSION) -> str:
+def obstacle_of(cluster: Cluster, format_version: int = FORMAT_5) -> str:
     """Return why a Cluster cannot confine tenants now."""
     if cluster.authorization is None or cluster.authorization.allow_if_no_rule:
         return "tenants need spec.authorization in the Cluster, with allowEveryoneIfNoAclFound off"
-    if format_version < TENANTS_VERSION:
+    if format_version < FORMAT_5:
         return "tenants wait until every broker has started with a version that supports them"
     return ""
 

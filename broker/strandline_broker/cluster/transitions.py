@@ -726,7 +726,7 @@ def advance_reassignment(
 def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
     """Remove a deleted topic's replicas from `leaving` brokers. Return the same state if too few would remain in sync.
 
-    Brokers before format version 3 cannot replicate a deleted topic, so its replicas are dropped instead of moved. They are
+    Brokers before format version 5 cannot replicate a deleted topic, so its replicas are dropped instead of moved. They are
     replaced if the topic is undeleted.
     """
     staying = tuple(broker_id for broker_id in state.replicas if broker_id not in leaving)

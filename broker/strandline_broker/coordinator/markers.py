@@ -22,8 +22,9 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import HIDDEN_PARTITIONS_VERSION, NO_LEADER
+from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
@@ -254,7 +255,7 @@ class MarkerSender:
         found = [topic for topic in named if partition.partition < topic.partition_count]
         if partition.has_id:
             return [topic for topic in found if topic.topic_id == partition.topic_id]
-        if len(found) > 1 and view.format_version < HIDDEN_PARTITIONS_VERSION:
+        if len(found) > 1 and view.format_version < FORMAT_5:
             # Hidden partitions have no leader yet. Waiting for them would block every producer of a recreated topic.
             return found[:1]
         return found
@@ -263,9 +264,7 @@ class MarkerSender:
         state = topic.partition(delivery.partition.partition)
         assert state is not None, "`_topics_of` returns only topics that have the partition"
         attempt = _Attempt(delivery, delivery.partition._replace(topic_id=topic.topic_id))
-        if state.leader == NO_LEADER or (
-            topic.deleting and self._view.format_version < HIDDEN_PARTITIONS_VERSION
-        ):
+        if state.leader == NO_LEADER or (topic.deleting and self._view.format_version < FORMAT_5):
             self._retry_later([delivery])
         elif state.leader == self._own_id:
             self._write_locally(attempt)
@@ -303,7 +302,7 @@ class MarkerSender:
                 attempts = [attempt for attempt in attempts if attempt.delivery.job.owner in self._owners]
                 if not attempts:
                     continue
-                with_ids = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
+                with_ids = self._view.format_version >= FORMAT_5
                 named = [
                     (attempt, attempt.target.qualified_name if with_ids else attempt.target.topic)
                     for attempt in attempts

@@ -1,6 +1,6 @@
 """Aborts transactions that are open in a partition although no coordinator knows them (design section 6.3).
 
-Coordinators before format version 3 completed transactions without writing markers to deleted topics. Such an orphan would
+Coordinators before format version 5 completed transactions without writing markers to deleted topics. Such an orphan would
 block `read_committed` consumers after undelete, and its producer's next marker would decide its outcome.
 
 A transaction is an orphan only if *every* coordinator reports that it does not have it. A broker that was deposed, or has

@@ -14,8 +14,9 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, share_partition_for
-from strandline_broker.cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER, SHARE_GROUPS_VERSION
+from strandline_broker.cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.loading import Recoveries
@@ -128,7 +129,7 @@ class ShareCoordinator:
             self._partition_count = topic.partition_count
         if self._partition_count:
             return share_partition_for(*key, self._partition_count)
-        if self._view.format_version < SHARE_GROUPS_VERSION:
+        if self._view.format_version < FORMAT_5:
             raise KafkaError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE,
                 "a broker runs a version without share groups: upgrade all brokers",

@@ -13,8 +13,9 @@ import logging
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import TRANSACTION_STATE, partition_for
-from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, HIDDEN_PARTITIONS_VERSION, NO_LEADER
+from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.markers import MarkerSender
@@ -112,8 +113,8 @@ class TransactionCoordinator:
         self._runtime.run(slot, operation)
 
     def recordable(self, partition: TxnPartition) -> TxnPartition:
-        """Return a partition as every broker can handle it: without its topic id before format version 3."""
-        return partition if self._view.format_version >= HIDDEN_PARTITIONS_VERSION else partition.by_name
+        """Return a partition as every broker can handle it: without its topic id before format version 5."""
+        return partition if self._view.format_version >= FORMAT_5 else partition.by_name
 
     async def add_partitions(
         self,

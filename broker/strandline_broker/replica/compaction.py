@@ -13,6 +13,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, RemovalLimit
 from strandline_broker.log.transactions import ALL_SETTLED
@@ -33,8 +34,6 @@ OFFLINE_TIMEOUT_S: Final = 30.0
 CATCH_UP_TIMEOUT_S: Final = 600.0
 """How long the leader waits for progress of a follower that is catching up. A throttle can pause it for minutes."""
 MAX_CATCH_UP_TIMEOUT_S: Final = 86_400.0
-STARTS_OVER_FROM_FORMAT: Final = 3
-"""Brokers that announce a lower format version ignore the leader's compaction offsets."""
 
 
 # -- follower ----------------------------------------------------------------------------------------------------------
@@ -146,9 +145,7 @@ def removal_limit(
         # ISR members have everything below the high watermark, and the cleaner stops there.
         if broker_id in leadership.state.isr_ids:
             continue
-        if format_version_of(broker_id) < STARTS_OVER_FROM_FORMAT or now < _waits_until(
-            leadership, broker_id
-        ):
+        if format_version_of(broker_id) < FORMAT_5 or now < _waits_until(leadership, broker_id):
             follower = leadership.followers.get(broker_id)
             log_end = follower.log_end if follower is not None else 0
             # Any removal raises the removal count, which restarts a copy that is below `removed_below`.

@@ -27,15 +27,10 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.cluster.leaving import is_retired, retirement_round
-from strandline_broker.cluster.model import (
-    CLUSTER_STATE,
-    COMPACTED_MANIFESTS_VERSION,
-    HIDDEN_PARTITIONS_VERSION,
-    ReplicaRef,
-    format_partitions,
-)
+from strandline_broker.cluster.model import CLUSTER_STATE, ReplicaRef, format_partitions
 from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
@@ -439,7 +434,7 @@ class ReplicaManager:
         starts a new replica of a partition that it once gave up, the record of the former copy is dropped first.
         """
         version = self._view.version
-        serves_hidden = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
+        serves_hidden = self._view.format_version >= FORMAT_5
         scope = _Scope(self.has_retired, serves_hidden, self.protects_compacted)
         found = {name: self._find_assignment(name, scope) for name in self._changed_names(scope)}
         new_replicas = self._former_copies.ended(
@@ -704,7 +699,7 @@ class ReplicaManager:
     @property
     def protects_compacted(self) -> bool:
         """Whether all brokers keep the local records of a compacted partition that has a manifest."""
-        return self._view.format_version >= COMPACTED_MANIFESTS_VERSION
+        return self._view.format_version >= FORMAT_5
 
     def _is_uploaded(self, topic: str, config: LogConfig, *, recovering: bool = False) -> bool:
         """Whether a log needs a tier. A recovering partition must be compared with the bucket in any format version."""

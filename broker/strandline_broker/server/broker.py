@@ -37,7 +37,8 @@ from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
-from strandline_broker.cluster.model import FORMAT_VERSION, BrokerPhase, ReplicaRef
+from strandline_broker.cluster.formats import FORMAT_VERSION
+from strandline_broker.cluster.model import BrokerPhase, ReplicaRef
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups

@@ -16,10 +16,10 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.cluster.formats import FORMAT_VERSION
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, micro_time
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
-    FORMAT_VERSION,
     PARTITION_SET,
     BrokerLease,
     BrokerPhase,

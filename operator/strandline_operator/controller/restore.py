@@ -9,12 +9,12 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
-    SHARE_GROUPS_VERSION,
     TOPIC_FINALIZER,
     Cluster,
     ClusterState,
@@ -123,7 +123,7 @@ def share_group_problems(world: World) -> list[Problem]:
     """
     if world.state is None or not world.state.restored_at_ms or world.live_sets(SHARE_GROUP_STATE) is None:
         return []
-    older = sorted(key for key, lease in world.leases.items() if lease.format_version < SHARE_GROUPS_VERSION)
+    older = sorted(key for key, lease in world.leases.items() if lease.format_version < FORMAT_5)
     if not older:
         return []
     message = (

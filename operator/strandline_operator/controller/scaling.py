@@ -19,10 +19,10 @@ from dataclasses import replace
 from functools import cached_property
 
 from strandline_broker.cluster import transitions
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ANNOTATION_RETIRED,
-    HIDDEN_PARTITIONS_VERSION,
     LEASE,
     ClusterState,
     Leaving,
@@ -199,7 +199,7 @@ def _has_retired(world: World, broker_id: int, entry: Leaving) -> bool:
 def _drop_deleted_replicas(world: World) -> Iterator[Action]:
     """Drop the replicas of deleted topics from leaving brokers while older brokers keep such topics from moving."""
     leaving = world.state.leaving.keys() if world.state is not None else ()
-    if not leaving or world.format_version >= HIDDEN_PARTITIONS_VERSION:
+    if not leaving or world.format_version >= FORMAT_5:
         return
     for sets in world.sets:
         if not sets.deleting or sets.topic_id in world.purged:
@@ -253,7 +253,7 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
         if not world.emptied.isdisjoint((*state.replicas, *state.target))
     ]
     until = format_time(max(sets.purge_at_ms for sets, _, _ in left))
-    if world.format_version < HIDDEN_PARTITIONS_VERSION:
+    if world.format_version < FORMAT_5:
         message = (
             f"the last copies of deleted topics are on {name_brokers(brokers)} until {until}; they move when every "
             "broker has been upgraded, or when they are undeleted (strandline.io/undelete)"

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from strandline_broker.cluster.cluster_settings import config_defaults, count_replicas
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.model import (
-    HIDDEN_PARTITIONS_VERSION,
     BrokerIdentity,
     BrokerLease,
     Cluster,
@@ -384,7 +384,7 @@ class World:
         """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.3)."""
         if sets.topic_id in self.purged:
             return False
-        return not sets.deleting or self.format_version >= HIDDEN_PARTITIONS_VERSION
+        return not sets.deleting or self.format_version >= FORMAT_5
 
     def sets_named(self, topic_name: str) -> tuple[TopicSets, ...]:
         """Return the topics of this name that are not purged, oldest first."""

@@ -7,7 +7,7 @@ from strandline_broker.cluster.view import ClusterCache
 
 
 def lease(broker_id, *, holder="first", transitions=4):
-    announced = BrokerLease(broker_id, "first", 1, {}, cluster="c", format_version=3, transitions=4)
+    announced = BrokerLease(broker_id, "first", 1, {}, cluster="c", format_version=5, transitions=4)
     stored = announced.to_object()
     stored["spec"] |= {"holderIdentity": holder, "leaseTransitions": transitions}
     return stored
@@ -20,7 +20,7 @@ def version_of(*leases):
 
 
 def test_a_stopped_broker_keeps_its_version():
-    assert version_of(lease(0), lease(1, holder="")) == 3
+    assert version_of(lease(0), lease(1, holder="")) == 5
 
 
 @pytest.mark.parametrize("holder", ["older", ""])
@@ -28,8 +28,8 @@ def test_the_announcement_does_not_carry_over_to_an_older_broker(holder):
     assert version_of(lease(0), lease(1, holder=holder, transitions=5)) == 2
 
 
-@pytest.mark.parametrize("text", ["", "3", "three/4"])
-def test_a_missing_or_malformed_announcement_means_version_2(text):
+@pytest.mark.parametrize("text", ["", "5", "five/4", "3/4", "4/4"])
+def test_a_missing_malformed_or_unreleased_announcement_means_version_2(text):
     silent = lease(1)
     silent["metadata"]["annotations"][ANNOTATION_FORMAT_VERSION] = text
     assert version_of(lease(0), silent) == 2

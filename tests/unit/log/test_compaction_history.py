@@ -91,7 +91,7 @@ def leader_of(log, *, follower_end):
     return SimpleNamespace(log=log, leadership=leadership)
 
 
-def waits(leader, now, format_version=3):
+def waits(leader, now, format_version=5):
     return (
         compaction.removal_limit(leader.log, leader.leadership, now, lambda _: format_version).follower_id
         == 1
@@ -120,5 +120,5 @@ def test_a_follower_that_started_over_gets_twice_the_time(log):
 def test_nothing_is_removed_while_a_coordinator_loads(log):
     leader = leader_of(log, follower_end=3)
     with log.compaction.replaying():
-        assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 3).offset == 0
-    assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 3).offset > log.end_offset
+        assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 5).offset == 0
+    assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 5).offset > log.end_offset

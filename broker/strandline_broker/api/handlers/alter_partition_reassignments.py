@@ -30,6 +30,7 @@ from strandline_broker.api.changes import (
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import assignment_problem
 from strandline_broker.cluster import transitions
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.cluster.model import PartitionSet, PartitionState, Topic
 from strandline_broker.cluster.store import Operation
 from strandline_broker.cluster.view import TopicView
@@ -41,8 +42,6 @@ ReplicaTargets = Mapping[int, Sequence[int] | None]
 Results = dict[int, KafkaError | None]
 
 KEY = ApiKey.ALTER_PARTITION_REASSIGNMENTS
-# Older brokers drop `overridesFactor` when they change the ISR.
-_FORMAT_WITH_OVERRIDES = 3
 
 logger = logging.getLogger(__name__)
 
@@ -186,7 +185,8 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTar
     if more > 0:
         topics.reserve_replica_capacity(await find_capacity(broker, topic.partition_count), more)
     found = await current_topic(broker, topic)
-    if broker.view.format_version >= _FORMAT_WITH_OVERRIDES:
+    # Older brokers drop `overridesFactor` when they change the ISR.
+    if broker.view.format_version >= FORMAT_5:
         if found.declares_replicas:
             return found.replicas
         return max(state.overrides_factor or _count(state) for _, state in topic.partitions())
