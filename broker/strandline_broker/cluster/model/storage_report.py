@@ -1,0 +1,85 @@
+"""The informational part of a Lease about bucket and disk, from which the controller derives Cluster conditions.
+
+It is small and changes rarely, because every broker watches all Leases and each renewal writes the whole Lease. Brokers
+serve fast-changing values (bytes, ages) over HTTP instead.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any, Final
+
+MAX_MESSAGE: Final = 300
+"""Bucket error messages are truncated to this many characters."""
+BUCKET_READY: Final = "Ready"
+PRODUCERS_FREE: Final = "free"
+PRODUCERS_THROTTLED: Final = "throttled"
+PRODUCERS_REFUSED: Final = "refused"
+
+
+@dataclass(frozen=True, slots=True)
+class StorageReport:
+    """A broker's report on its bucket and disk. Times are RFC 3339, or empty if they do not apply.
+
+    `bucket` is `Ready`, or a one-word reason why the bucket is unusable. It is empty without a bucket and before the first
+    check. `message` is the human-readable explanation. `conditional_writes` is whether the bucket supports them.
+
+    While the bucket is unreachable, `unreachable_since` is the time of its last response. `unprotected_since` is the write
+    time of the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by
+    this broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
+    """
+
+    bucket: str = ""
+    message: str = ""
+    conditional_writes: bool = False
+    unreachable_since: str = ""
+    unprotected_since: str = ""
+    stuck: int = 0
+    producers: str = PRODUCERS_FREE
+
+    @classmethod
+    def parse(cls, text: str) -> StorageReport:
+        """Parse the annotation.
+
+        Missing or malformed fields get their defaults, because the report is only informational.
+        """
+        try:
+            document = json.loads(text)
+        except ValueError:
+            return cls()
+        if not isinstance(document, dict):
+            return cls()
+        stuck = document.get("stuck")
+        return cls(
+            bucket=_text(document, "bucket"),
+            message=_text(document, "message")[:MAX_MESSAGE],
+            conditional_writes=document.get("conditionalWrites") is True,
+            unreachable_since=_text(document, "awaySince"),
+            unprotected_since=_text(document, "unprotectedSince"),
+            stuck=stuck if type(stuck) is int and stuck > 0 else 0,
+            producers=_text(document, "producers") or PRODUCERS_FREE,
+        )
+
+    def to_annotation(self) -> str:
+        """Return the value of the annotation, which is empty if there is nothing to report."""
+        if self == EMPTY_STORAGE_REPORT:
+            return ""
+        document: dict[str, Any] = {
+            "bucket": self.bucket,
+            "message": self.message[:MAX_MESSAGE],
+            "conditionalWrites": self.conditional_writes,
+            "awaySince": self.unreachable_since,
+            "unprotectedSince": self.unprotected_since,
+            "stuck": self.stuck,
+            "producers": self.producers,
+        }
+        return json.dumps({key: value for key, value in document.items() if value}, sort_keys=True)
+
+
+EMPTY_STORAGE_REPORT: Final = StorageReport()
+
+
+def _text(document: dict[str, Any], key: str) -> str:
+    value = document.get(key)
+    return value if isinstance(value, str) else ""
