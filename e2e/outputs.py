@@ -48,7 +48,9 @@ def main() -> int:
 
 def printed(kube: Kube) -> dict[str, str]:
     """Return kubectl's output for the examples, keyed by the name of the part."""
-    commands = {"get-wide": f"get clusters,topics --namespace {NAMESPACE} --output wide"}
+    commands = {
+        "get-wide": f"get clusters.strandline.io,topics.strandline.io --namespace {NAMESPACE} --output wide"
+    }
     with _examples(kube):
         return {name: _block(command, kube) for name, command in commands.items()}
 
@@ -65,9 +67,7 @@ def _examples(kube: Kube) -> Iterator[None]:
         yield
     finally:
         # Delete these objects while their Cluster exists, so that the operator removes the finalizers.
-        kube.kubectl(
-            "delete", "topics,clusters", "--all", "--namespace", NAMESPACE, "--timeout=180s", timeout_s=200
-        )
+        kube.kubectl("delete", "slt,slc", "--all", "--namespace", NAMESPACE, "--timeout=180s", timeout_s=200)
         kube.kubectl("delete", "namespace", NAMESPACE, "--wait=false")
 
 

@@ -47,7 +47,7 @@ class Seen:
 
     def scale(self, replicas: int, done: Callable[[], bool]) -> float:
         """Request a number of brokers, and return the seconds until `done` is true and the Cluster is healthy."""
-        arguments = ("scale", "cluster", self._demo.name, f"--replicas={replicas}")
+        arguments = ("scale", "clusters.strandline.io", self._demo.name, f"--replicas={replicas}")
         self.lines.append(f"$ kubectl {' '.join(arguments)}")
         self._kube.kubectl(*arguments, "--namespace", self._demo.namespace)
         began, said = time.monotonic(), ""

@@ -30,7 +30,7 @@ def pages() -> dict[str, str]:
             result[f"resources/{name}"] = page(title, _SOURCE, description, *blocks)
             rows.append((f"[{title}]({name})", description))
     introduction = (
-        "`kubectl explain` shows the same descriptions, for example `kubectl explain cluster.spec.storage`."
+        "`kubectl explain` shows the same descriptions, for example `kubectl explain slc.spec.storage`."
     )
     result["resources/README.md"] = page("Resources", _SOURCE, introduction, table(("page", "content"), rows))
     return result

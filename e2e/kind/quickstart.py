@@ -138,10 +138,10 @@ Point this shell at the cluster, then write and read:
   echo 'hello tide' | .venv/bin/strandline produce {TOPIC}
   .venv/bin/strandline consume {TOPIC}
 Look at the objects and into the bucket:
-  kubectl get clusters,topics,pods
+  kubectl get clusters.strandline.io,topics.strandline.io,pods
   kubectl exec {CLUSTER}-broker-0 -- strandline tier ls
 Restart a broker, or add brokers (the host reaches up to {ports.kafka_count}):
   kubectl delete pod {CLUSTER}-broker-1
-  kubectl scale cluster {CLUSTER} --replicas={ports.kafka_count}
+  kubectl scale clusters.strandline.io {CLUSTER} --replicas={ports.kafka_count}
 
 After a change of the source, `make kind` updates the pods and keeps the records. `make kind-down` deletes everything."""

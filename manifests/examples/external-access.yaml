@@ -2,7 +2,7 @@
 # (ExternalIP, or else InternalIP) with the port that Kubernetes assigned:
 #
 #   kubectl apply -f manifests/examples/external-access.yaml
-#   kubectl get cluster outside -o jsonpath='{.status.listeners[?(@.name=="OUTSIDE")].bootstrap}'
+#   kubectl get clusters.strandline.io outside -o jsonpath='{.status.listeners[?(@.name=="OUTSIDE")].bootstrap}'
 #
 # If clients cannot reach the node addresses, set advertisedHost: broker-%d.example.org (%d is the broker id). Type
 # LoadBalancer gives each broker its own address instead.

@@ -6,7 +6,7 @@ import gc
 import sys
 from pathlib import Path
 
-from tests.lint import page_rules, source_rules, tier_rules
+from tests.lint import kubectl_rules, page_rules, source_rules, tier_rules
 from tests.lint.repository import Repository
 
 RULES = (
@@ -21,6 +21,7 @@ RULES = (
     page_rules.stale_pages,
     page_rules.long_guides,
     page_rules.unlisted_pages,
+    kubectl_rules.kinds_without_group,
 )
 
 

@@ -16,6 +16,13 @@ PACKAGES = {
 }
 _OTHER_PYTHON_FOLDERS = ("tests", "benchmarks", "docs", "examples", "e2e")
 _PAGE_PATTERNS = ("*.md", "docs/**/*.md", "tests/**/*.md", "manifests/**/*.md", "examples/**/*.md")
+_OTHER_TEXT_PATTERNS = (
+    *(f"{folder}/**/*.yaml" for folder in ("charts", "crds", "examples", "manifests")),
+    "charts/**/*.txt",
+    "charts/**/*.json",
+    "broker/**/*.js",
+    "e2e/kind/*.py",
+)
 
 
 @dataclass(frozen=True, order=True)
@@ -71,6 +78,7 @@ class Repository:
         self.sources = self._find(*(f"{folder}/**/*.py" for folder in PACKAGES))
         self.python_files = self.sources + self._find(*(f"{name}/**/*.py" for name in _OTHER_PYTHON_FOLDERS))
         self.pages = self._find(*_PAGE_PATTERNS)
+        self.other_texts = self._find(*_OTHER_TEXT_PATTERNS)
 
     def _find(self, *patterns: str) -> list[File]:
         locations = sorted(location for pattern in patterns for location in self.root.glob(pattern))

@@ -6,7 +6,7 @@
 #   kubectl apply --namespace minio-example -k manifests/examples/minio
 #
 # The S3 server and the brokers share that Secret and wait for it. Records in the topic `history` reach the bucket after
-# about a minute. Watch the STORED column of `kubectl get topics --watch --namespace minio-example`.
+# about a minute. Watch the STORED column of `kubectl get topics.strandline.io --watch --namespace minio-example`.
 #
 # Any S3-compatible server works. To use an existing one, apply only cluster.yaml, with your own bucket, endpointUrl,
 # region and Secret.

@@ -1,8 +1,8 @@
 # Five brokers on three nodes. A broker serves requests on one core, so a large node can run several brokers.
 #
 #   kubectl apply -f manifests/examples/scaling/cluster.yaml
-#   kubectl scale cluster growing --replicas=3         # empties brokers 3 and 4, then removes them
-#   kubectl describe cluster growing                   # shows progress and what it is waiting for
+#   kubectl scale clusters.strandline.io growing --replicas=3         # empties brokers 3 and 4, then removes them
+#   kubectl describe clusters.strandline.io growing                   # shows progress and what it is waiting for
 #
 # Replicas of a partition are placed on different nodes where possible.
 apiVersion: strandline.io/v1alpha1

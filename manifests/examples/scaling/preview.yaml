@@ -1,7 +1,7 @@
 # Previews a scale-down without moving anything. The plan appears in the status:
 #
 #   kubectl apply -f manifests/examples/scaling/preview.yaml
-#   kubectl get rebalance without-3-and-4 --output wide
+#   kubectl get rebalances.strandline.io without-3-and-4 --output wide
 #
 # `mode: Run` executes the plan. The brokers keep running until you lower the Cluster's `replicas`.
 apiVersion: strandline.io/v1alpha1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from docs.generate import generated_pages
-from tests.lint import page_rules, source_rules, tier_rules
+from tests.lint import kubectl_rules, page_rules, source_rules, tier_rules
 from tests.lint.repository import Repository
 
 PACKAGE = "broker/strandline_broker"
@@ -117,3 +117,22 @@ def test_unlisted_pages(check):
         "docs/adr/2.md": "",
     }
     assert check(page_rules.unlisted_pages, files) == ["docs/adr/2.md:1"]
+
+
+@pytest.mark.parametrize(
+    ("command", "is_ambiguous"),
+    [
+        ("kubectl delete clusters --all", True),
+        ("kubectl delete pvc,users --all", True),
+        ("kubectl -n shop wait --for condition=Ready Cluster/demo", True),
+        ("kubectl explain cluster.spec", True),
+        ('"run: kubectl delete "\n    f"topic {name}"', True),
+        ("kubectl delete clusters.strandline.io,slu --all", False),
+        ("kubectl wait cluster.strandline.io/demo", False),
+        ("kubectl get secret users --namespace topics", False),
+        ("kubectl get clusterroles", False),
+    ],
+)
+@pytest.mark.parametrize("name", ["docs/a.md", "charts/a/NOTES.txt", "manifests/a.yaml", f"{PACKAGE}/a.py"])
+def test_kinds_without_group(check, name, command, is_ambiguous):
+    assert bool(check(kubectl_rules.kinds_without_group, {name: command})) == is_ambiguous
