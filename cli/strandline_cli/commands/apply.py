@@ -166,7 +166,7 @@ async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, f
                 )
             if written.outcome is Applied.CONFIGURED and (source := _watched_file(written, document)):
                 click.echo(
-                    f"warning: {source} in the --manifests directory declares {document.key[1]} too, and takes effect "
+                    f"warning: {source} in the --manifests directory declares {document.key.path} too, and takes effect "
                     "at the next start: change it there",
                     err=True,
                 )
@@ -188,7 +188,7 @@ def _print_warnings(document: Document, change: ObjectChange) -> None:
 
 def _watched_file(change: ObjectChange, document: Document) -> str:
     """Return the file of `strandline dev --manifests` that also declares a Topic, unless it is this one."""
-    if document.key[0] != TOPIC:
+    if document.key.kind != TOPIC:
         return ""
     source: str = (change.new["metadata"].get("annotations") or {}).get(ANNOTATION_SOURCE, "")
     return "" if source and document.file.endswith(source) else source

@@ -24,7 +24,7 @@ def declared_brokers(manifests: Path) -> int | None:
     start empty, ignore the corrected manifest, and add itself to the bucket as a second candidate for the next restore.
     """
     content = load_path(manifests)
-    cluster = next((one for one in content.documents if one.key[0] == CLUSTER), None)
+    cluster = next((one for one in content.documents if one.key.kind == CLUSTER), None)
     for field, (keys, consequence) in _VITAL_FIELDS.items():
         if cluster is not None and field in cluster.given:
             continue

@@ -38,6 +38,7 @@ from strandline_operator.validation.manifests import (
     Document,
     FileCache,
     FolderContent,
+    ManifestKey,
     load_path,
     manifest_files,
 )
@@ -49,8 +50,6 @@ POLL_INTERVAL_S = 1.0
 # The pause between polls is at least this multiple of the time that a poll takes.
 POLL_PAUSE_FACTOR = 20
 POLLS_BEFORE_PRUNING = 2
-# Kind and name of an object.
-Key = tuple[str, str]
 # Path, modification time, size and inode of each file in a directory.
 Signature = tuple[tuple[str, int, int, int], ...]
 
@@ -81,10 +80,10 @@ class FolderSync:
         self._known: FileCache = {}
         self._poll_duration_s = 0.0
         # The last applied version of each object, for detecting changes.
-        self._applied: dict[Key, Document] = {}
+        self._applied: dict[ManifestKey, Document] = {}
         # The namespace of each applied object; an empty string is the Cluster's.
-        self._namespaces: dict[Key, str] = {}
-        self._missing: dict[Key, int] = {}
+        self._namespaces: dict[ManifestKey, str] = {}
+        self._missing: dict[ManifestKey, int] = {}
         self._reported: set[str] = set()
 
     async def follow(self) -> None:
@@ -128,10 +127,7 @@ class FolderSync:
         await self._prune(content)
         if self._signature is None:
             await self._report_leftovers(
-                {
-                    (kind, name.rpartition("/")[2])
-                    for kind, name in (document.key for document in content.documents)
-                }
+                {document.key.name for document in content.documents if document.key.kind == TOPIC}
             )
         self._signature = signature
         return present
@@ -150,14 +146,14 @@ class FolderSync:
                 self._report(f"{label_of(document)} {change.outcome}")
         present = {document.key: document for document in content.documents if document.key not in due}
         self._applied |= present
-        return [key[1].rpartition("/")[2] for key in present if key[0] == TOPIC and not self._namespaces[key]]
+        return [key.name for key in present if key.kind == TOPIC and not self._namespaces[key]]
 
     async def _write(self, documents: Sequence[Document], content: FolderContent) -> AsyncIterator[Planned]:
         """Apply the changed documents of `content`, and yield those that were accepted. Raises StoreError."""
         if not documents:
             return
         # An unchanged Cluster manifest still determines which namespace is the Cluster's own.
-        clusters = [document for document in content.documents if document.key[0] == CLUSTER]
+        clusters = [document for document in content.documents if document.key.kind == CLUSTER]
         planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await plan_each(planner, documents)
         if content.problems and not clusters:
@@ -182,8 +178,8 @@ class FolderSync:
 
     def _defer(self, document: Document, change: ObjectChange) -> bool:
         """Report and return whether a new Topic must wait, because an invalid manifest may make its namespace a tenant."""
-        kind, name = document.key
-        must_wait = kind == TOPIC and "/" in name and change.old is None and not change.namespace
+        kind, _, namespace = document.key
+        must_wait = kind == TOPIC and bool(namespace) and change.old is None and not change.namespace
         if must_wait:
             self._report_once(f"{label_of(document)} waits until the rejected manifests are corrected")
         return must_wait
@@ -191,11 +187,11 @@ class FolderSync:
     def _with_overrides(self, document: Document) -> Document:
         """Return the document with its source annotation and the command line's overrides."""
         marked = _with_source(document)
-        if document.key[0] == CLUSTER and self._config:
+        if document.key.kind == CLUSTER and self._config:
             spec = marked.object["spec"]
             config = {**(spec.get("config") or {}), **self._config}
             marked = replace(marked, object={**marked.object, "spec": {**spec, "config": config}})
-        if document.key[0] == CLUSTER and not self._replicas_changed(
+        if document.key.kind == CLUSTER and not self._replicas_changed(
             self._applied.get(document.key), document
         ):
             return replace(marked, given=marked.given - {_REPLICAS})
@@ -220,25 +216,22 @@ class FolderSync:
         for key, polls in list(self._missing.items()):
             if polls < POLLS_BEFORE_PRUNING:
                 continue
-            kind, name = key
+            kind, name = key.kind, key.path
             store = store_in(self._store, self._namespaces[key])
             if kind == CLUSTER:
                 self._report(
                     f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
                 )
-            elif await _delete(store, kind, name.rpartition("/")[2], still_declared=topic_names):
+            elif await _delete(store, kind, key.name, still_declared=topic_names):
                 self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
             # This comes last, so that the next poll retries after a StoreError.
             del self._missing[key], self._applied[key], self._namespaces[key]
 
-    async def _report_leftovers(self, declared: set[Key]) -> None:
+    async def _report_leftovers(self, declared: set[str]) -> None:
         objects, _ = await self._store.list(TOPIC)
         for obj in objects:
             metadata = obj["metadata"]
-            if (
-                ANNOTATION_SOURCE in (metadata.get("annotations") or {})
-                and (TOPIC, metadata["name"]) not in declared
-            ):
+            if ANNOTATION_SOURCE in (metadata.get("annotations") or {}) and metadata["name"] not in declared:
                 self._report(
                     f"topic/{metadata['name']} came from {metadata['annotations'][ANNOTATION_SOURCE]}, which is gone; it "
                     "stays (delete it with Kafka's tools, or restore the file and remove it while this runs)"
@@ -261,7 +254,7 @@ def _topic_names(content: FolderContent) -> set[str]:
     return {
         Topic.from_object(document.object).topic_name
         for document in content.documents
-        if document.key[0] == TOPIC
+        if document.key.kind == TOPIC
     }
 
 

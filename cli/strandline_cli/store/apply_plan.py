@@ -206,7 +206,7 @@ class ApplyPlanner:
 
     def _namespace_of(self, document: Document) -> str:
         """Return the namespace of a tenant's object, or an empty string. Raises ManifestError."""
-        kind, metadata = document.key[0], document.object["metadata"]
+        kind, metadata = document.key.kind, document.object["metadata"]
         namespace = metadata.get("namespace") or DEFAULT_NAMESPACE
         if kind == CLUSTER or namespace in self._own_namespaces:
             is_separate = False
@@ -215,14 +215,14 @@ class ApplyPlanner:
                 is_namespace_name(namespace) and self._store.has_namespace(namespace)
             )
         if not is_separate:
-            if self._names[kind, metadata["name"]] > 1 and "/" in document.key[1]:
+            if self._names[kind, metadata["name"]] > 1 and document.key.namespace:
                 raise _rejection(
                     document, "is declared in another namespace too, and the Cluster has no tenants"
                 )
             return ""
         if not is_namespace_name(namespace):
             raise _rejection(document, f'metadata.namespace "{namespace}" is not a valid name of a namespace')
-        if "/" not in document.key[1]:
+        if not document.key.namespace:
             advice = (
                 f"set spec.clusterRef.namespace to {DEFAULT_NAMESPACE}"
                 if kind in (TOPIC, USER)
@@ -235,7 +235,7 @@ class ApplyPlanner:
 
     @cached_property
     def _clusters(self) -> list[Object]:
-        return [document.object for document in self._documents if document.key[0] == CLUSTER]
+        return [document.object for document in self._documents if document.key.kind == CLUSTER]
 
     @cached_property
     def _own_namespaces(self) -> set[str]:
@@ -253,20 +253,22 @@ class ApplyPlanner:
 
     @cached_property
     def _names(self) -> Counter[tuple[str, str]]:
-        return Counter((document.key[0], document.object["metadata"]["name"]) for document in self._documents)
+        return Counter(
+            (document.key.kind, document.object["metadata"]["name"]) for document in self._documents
+        )
 
     def scale_down_problem(self, change: ObjectChange) -> str:
         """Return why the brokers that a change removes cannot be emptied; an empty string if they can."""
         if change.new["kind"] != CLUSTER:
             return ""
         pending = (
-            Topic.from_object(document.object) for document in self._documents if document.key[0] == TOPIC
+            Topic.from_object(document.object) for document in self._documents if document.key.kind == TOPIC
         )
         return scale_down_problem(self._world, Cluster.from_object(change.new), pending)
 
     def _plan_cluster(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
         # An export of the Cluster has the name of the store, and the manifest's name in the annotation.
-        name = _annotations(wanted).get(ANNOTATION_MANIFEST_NAME, document.key[1])
+        name = _annotations(wanted).get(ANNOTATION_MANIFEST_NAME, document.key.name)
         _annotate(wanted, ANNOTATION_MANIFEST_NAME, name)
         if old is None:
             return _change(None, wanted)
@@ -399,4 +401,4 @@ def _annotate(obj: Object, name: str, value: str) -> None:
 
 
 def _rejection(document: Document, message: str) -> ManifestError:
-    return ManifestError([Problem(message, "", " ".join(document.key), document.file)])
+    return ManifestError([Problem(message, "", str(document.key), document.file)])

@@ -31,7 +31,7 @@ async def plan_checked(
     planned, rejections = await plan_each(planner, documents)
     for document, change in planned:
         if problem := planner.scale_down_problem(change):
-            rejections.append(str(Problem(problem, "", " ".join(document.key), document.file)))
+            rejections.append(str(Problem(problem, "", str(document.key), document.file)))
     return planned, rejections
 
 
@@ -42,7 +42,7 @@ async def plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tup
     # All Cluster manifests change the same object, so each is planned from the result of the previous one.
     cluster: Object | None = None
     for document in documents:
-        is_cluster = document.key[0] == CLUSTER
+        is_cluster = document.key.kind == CLUSTER
         try:
             change = await planner.plan(document, cluster if is_cluster else None)
         except ManifestError as error:
@@ -73,7 +73,7 @@ async def write_each(
 
 def label_of(document: Document) -> str:
     """Return `kind/name`, as kubectl prints it."""
-    return f"{document.key[0].lower()}/{document.key[1]}"
+    return f"{document.key.kind.lower()}/{document.key.path}"
 
 
 async def label_namespaces(store: SqliteStore, content: FolderContent) -> None:

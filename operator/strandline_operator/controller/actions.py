@@ -34,6 +34,8 @@ class Notice:
     reason: str
     message: str
     warning: bool = False
+    # The namespace of a tenant's Topic. Empty for the objects in the Cluster's namespace.
+    namespace: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +71,8 @@ class Patch:
     # The decision relies on these brokers having no replicas, so the writer confirms that with a consistent list.
     unless_assigned: frozenset[int] = frozenset()
     owner: Key | None = None
+    # The namespace of a tenant's Topic. Everything else is written in the Cluster's namespace, for which this is empty.
+    namespace: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,3 +96,8 @@ class StatusWrite(NamedTuple):
 
 
 Action = Create | Patch | Delete
+
+
+def target_of(action: Action) -> Key:
+    """Return the object that an action writes. The namespace is empty for the Cluster's own."""
+    return Key(action.kind, action.namespace if isinstance(action, Patch) else "", action.name)

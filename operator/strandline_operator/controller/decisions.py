@@ -30,7 +30,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.tenancy import Usage
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import restore, tenants
-from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
+from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status
@@ -242,7 +242,9 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     if status == topic.status:
         return is_idle
     patch = replace(
-        status_patch(TOPIC, topic.meta, status), name=topic.address, owner=key._replace(task="status")
+        status_patch(TOPIC, topic.meta, status),
+        namespace=topic.foreign_namespace,
+        owner=key._replace(task="status"),
     )
     write = StatusWrite(patch, flipped(topic.status, status))
     cache.unwritten.setdefault(topic.topic_name, []).append(write)
@@ -318,7 +320,7 @@ def _decide_state(world: World) -> list[Action]:
 def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
     """Return a problem for the first of these writes that the store rejected on the last attempt."""
     for action in actions:
-        response = world.rejected_writes.get((action.kind, action.name))
+        response = world.rejected_writes.get(target_of(action))
         if response is not None:
             return [rejection(f"{action.kind} {action.name}", response)]
     return []

@@ -24,6 +24,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.patches import patch_partitions
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.reassignments import Reassigner
+from strandline_operator.controller.work_queue import Key
 from strandline_operator.controller.world import TopicSets, World
 
 # The number of election writes in one pass. An API server handles a few hundred per second.
@@ -113,7 +114,7 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
     waiting = []
     for sets in examined:
         for slice_ in sets.slices:
-            if (PARTITION_SET, slice_.name) in world.rejected_writes:
+            if Key(PARTITION_SET, "", slice_.name) in world.rejected_writes:
                 continue
             affected = [state for state, _ in slice_.groups if not _needs_no_election(live, state)]
             if affected:

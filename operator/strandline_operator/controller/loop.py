@@ -412,7 +412,7 @@ class Controller:
         finally:
             self._to_plan = None
             self._queue.add(_PASS)
-        is_rejected = has_failed or (REBALANCE, key.name) in self._writer.rejections
+        is_rejected = has_failed or Key(REBALANCE, "", key.name) in self._writer.rejections
         return Result(requeue_after_s=REPLAN_S if is_rejected else REPLAN_AFTER_WRITE_S)
 
     async def _observe_with_tenants(self) -> World:

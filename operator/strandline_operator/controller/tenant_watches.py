@@ -6,7 +6,6 @@ Each namespace has its own informer, so a namespace that is slow or unreadable d
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import random
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
@@ -35,7 +34,7 @@ class TenantWatches:
         on_topic: Callable[[Change], None],
         wake: Callable[[], None],
     ) -> None:
-        """`on_topic` receives the changes of tenants' Topics, named by their `address`.
+        """`on_topic` receives the changes of tenants' Topics.
 
         `wake` is called when a Namespace changes or a first list arrives.
         """
@@ -84,11 +83,11 @@ class TenantWatches:
             watch = self._tenants.pop(name)
             self._stop(watch)
             for topic in watch.view.topic_objects():
-                self._forward(Change(TOPIC, topic.name, topic, None, substantial=True))
+                self._on_topic(Change(TOPIC, topic.name, topic, None, substantial=True))
         for name in namespaces:
             if name not in self._tenants and self._open_store is not None:
                 self._tenants[name] = self._start(
-                    self._open_store(name), cluster_address, TOPIC, self._forward
+                    self._open_store(name), cluster_address, TOPIC, self._on_topic
                 )
         return bool(dropped)
 
@@ -99,11 +98,6 @@ class TenantWatches:
             self._stop(self._tenants.popitem()[1])
         if self._stopping:  # An empty gather() creates an event loop if none is running.
             await asyncio.gather(*self._stopping, return_exceptions=True)
-
-    def _forward(self, change: Change) -> None:
-        topic = change.new or change.old
-        assert isinstance(topic, Topic)
-        self._on_topic(dataclasses.replace(change, name=topic.address))
 
     def _start(
         self, store: ClusterStore, cluster: str, kind: str, on_change: Callable[[Change], None]

@@ -78,9 +78,10 @@ def qualify(action: Action, topic: Topic) -> Action:
     """Address the writes and notices that concern a tenant's Topic to its namespace."""
     if not topic.is_foreign:
         return action
-    notices = tuple(replace(one, name=topic.address) if one.kind == TOPIC else one for one in action.notices)
+    namespace = topic.foreign_namespace
+    notices = tuple(replace(one, namespace=namespace) if one.kind == TOPIC else one for one in action.notices)
     if isinstance(action, Patch) and action.kind == TOPIC:
-        return replace(action, name=topic.address, notices=notices)
+        return replace(action, namespace=namespace, notices=notices)
     return replace(action, notices=notices)
 
 

@@ -37,6 +37,7 @@ from strandline_broker.cluster.tenancy import (
 )
 from strandline_broker.cluster.topic_config import is_compacted
 from strandline_operator.controller.planner import Sizes
+from strandline_operator.controller.work_queue import Key
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
 
 if TYPE_CHECKING:
@@ -280,7 +281,7 @@ class World:
     # The live brokers' reports on their bucket and disk, by id.
     storage: Mapping[int, StorageReport] = field(default_factory=dict)
     # The store's error messages for rejected writes, by kind and name.
-    rejected_writes: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    rejected_writes: Mapping[Key, str] = field(default_factory=dict)
     # By topic, the partitions whose live leader cannot open their log.
     unopened: Mapping[str, frozenset[int]] = field(default_factory=dict)
     # Brokers whose disks are full or nearly full. Their oldest deleted topic may be purged early.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +16,7 @@ from strandline_broker.cluster.model import (
     LEASE,
     MALFORMED,
     PARTITION_SET,
+    Topic,
     topic_label,
 )
 from strandline_broker.cluster.store import (
@@ -28,7 +28,7 @@ from strandline_broker.cluster.store import (
     Unavailable,
 )
 from strandline_broker.cluster.view import Change, ClusterView
-from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority
+from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
 from strandline_operator.controller.work_queue import Key
 
 logger = logging.getLogger(__name__)
@@ -49,8 +49,8 @@ MAX_REJECTIONS = 1_000
 class Applied:
     """The outcome of a series of writes."""
 
-    # The kind, name and resulting resourceVersion of each write. The version is empty if the object is gone.
-    written: set[tuple[str, str, str]] = field(default_factory=set)
+    # The object and resulting resourceVersion of each write. The version is empty if the object is gone.
+    written: set[tuple[Key, str]] = field(default_factory=set)
     # False if the pass must be retried. The rejection of a write that has an owner affects only that owner.
     clean: bool = True
     # Whether a write failed for a reason other than a conflict.
@@ -84,7 +84,7 @@ async def write(store: ClusterStore, action: Action) -> str:
 
 def _retry(action: Action, applied: Applied) -> None:
     """Arrange another attempt. A failure in a tenant's namespace delays only that Topic, and any other the whole pass."""
-    if "/" in action.name and action.owner is not None:
+    if target_of(action).namespace and action.owner is not None:
         applied.rejected.add(action.owner)
     else:
         applied.clean = False
@@ -101,24 +101,24 @@ class Writer:
         is_preempted: Callable[[], bool],
         tenant_store: Callable[[str], ClusterStore],
     ) -> None:
-        """`tenant_store` returns the store for an object whose name is given as `<namespace>/<name>`."""
+        """`tenant_store` returns the store of a tenant's namespace."""
         self._tenant_store = tenant_store
         self._store = store
         self._view = view
         self._notify = notify
         self._is_preempted = is_preempted
-        # The store's error message for each rejected write, by kind and name, until the write succeeds.
-        self.rejections: dict[tuple[str, str], str] = {}
-        self._versions: dict[tuple[str, str], str] = {}
-        self._seen_in_pass: set[tuple[str, str, str]] = set()
-        self._unseen: set[tuple[str, str, str]] = set()
+        # The store's error message for each rejected write, by object, until the write succeeds.
+        self.rejections: dict[Key, str] = {}
+        self._versions: dict[Key, str] = {}
+        self._seen_in_pass: set[tuple[Key, str]] = set()
+        self._unseen: set[tuple[Key, str]] = set()
         view.on_change(self._record_change)
 
     def begin_pass(self, wanted: Sequence[Action]) -> None:
         """Forget the changes of the previous pass, and the rejections of writes that are no longer wanted."""
         self._seen_in_pass.clear()
         if self.rejections:
-            keys = {(action.kind, action.name) for action in wanted}
+            keys = set(map(target_of, wanted))
             self.rejections = {key: message for key, message in self.rejections.items() if key in keys}
 
     async def apply(self, actions: Sequence[Action], applied: Applied) -> None:
@@ -138,7 +138,7 @@ class Writer:
     async def wait_until_seen(self, applied: Applied) -> None:
         """Wait until the informer shows the writes, so that the next pass does not repeat them."""
         self._unseen = {
-            one for one in applied.written - self._seen_in_pass if self._versions.get(one[:2], "") != one[2]
+            one for one in applied.written - self._seen_in_pass if self._versions.get(one[0], "") != one[1]
         }
         with contextlib.suppress(TimeoutError):
             await self._view.wait_until(lambda _: not self._unseen, OWN_WRITES_TIMEOUT_S)
@@ -147,29 +147,33 @@ class Writer:
         if change.kind == LEASE:
             return
         version = change.new.resource_version if change.new is not None else ""
-        self._versions[change.kind, change.name] = version
+        changed = change.new or change.old
+        key = Key(change.kind, changed.foreign_namespace if isinstance(changed, Topic) else "", change.name)
+        self._versions[key] = version
         if not version:
-            del self._versions[change.kind, change.name]
-        self._seen_in_pass.add((change.kind, change.name, version))
-        self._unseen.discard((change.kind, change.name, version))
+            del self._versions[key]
+        self._seen_in_pass.add((key, version))
+        self._unseen.discard((key, version))
 
     async def _write(
         self, action: Action, limit: asyncio.Semaphore, yield_at: float, applied: Applied
     ) -> None:
-        kind, name, owner = action.kind, action.name, action.owner
+        key, owner = target_of(action), action.owner
+        label = f"{key.kind} {key.name}" + (f" in namespace {key.namespace}" if key.namespace else "")
         async with limit:
             if owner is not None and (self._is_preempted() or asyncio.get_running_loop().time() > yield_at):
                 applied.postponed.add(owner)
                 return
             try:
-                applied.written.add((kind, name, await self._send(action)))
+                store = self._tenant_store(key.namespace) if key.namespace else self._store
+                applied.written.add((key, await write(store, action)))
             except (Conflict, NotFound, AlreadyExists) as error:
-                logger.debug("%s %s changed concurrently; deciding again: %s", kind, name, error)
+                logger.debug("%s changed concurrently; deciding again: %s", label, error)
                 _retry(action, applied)
             except (Invalid, Denied) as error:
-                logger.error("the cluster store rejected %s %s: %s", kind, name, error)
+                logger.error("the cluster store rejected %s: %s", label, error)
                 if len(self.rejections) < MAX_REJECTIONS:
-                    self.rejections[kind, name] = str(error)
+                    self.rejections[key] = str(error)
                 applied.failed = True
                 applied.clean &= owner is not None
                 applied.rejected.update([owner] if owner is not None else [])
@@ -178,16 +182,9 @@ class Writer:
                 applied.failed = True
                 _retry(action, applied)
             else:
-                self.rejections.pop((kind, name), None)
+                self.rejections.pop(key, None)
                 for notice in action.notices:
                     self._notify(notice)
-
-    async def _send(self, action: Action) -> str:
-        namespace, _, name = action.name.rpartition("/")
-        if not namespace:
-            return await write(self._store, action)
-        assert isinstance(action, Patch), "the operator creates and deletes nothing in a tenant's namespace"
-        return await write(self._tenant_store(namespace), dataclasses.replace(action, name=name))
 
     async def _confirm(self, actions: list[Action]) -> list[Action]:
         """Drop the actions that rely on the absence of an object that the store has and the informer still lacks."""

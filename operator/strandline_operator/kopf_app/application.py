@@ -14,7 +14,6 @@ import random
 import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -227,9 +226,8 @@ class ClusterOperation:
         record_pass = partial(self._metrics.record_pass, self._namespace, self._name)
 
         def notify(notice: Notice) -> None:
-            namespace, _, name = notice.name.rpartition("/")
             uid = _uid_of_subject(controller, notice)
-            self._events.post(namespace or self._namespace, replace(notice, name=name), uid)
+            self._events.post(notice.namespace or self._namespace, notice, uid)
 
         environment = Environment(
             KubernetesStore(self._api, self._namespace),
@@ -268,7 +266,9 @@ def _uid_of_subject(controller: Controller, notice: Notice) -> str:
     if notice.kind == CLUSTER and cluster is not None and cluster.name == notice.name:
         return cluster.uid
     if notice.kind == TOPIC:
-        return next((one.uid for one in controller.topic_objects() if one.address == notice.name), "")
+        for topic in controller.topic_objects():
+            if (topic.foreign_namespace, topic.name) == (notice.namespace, notice.name):
+                return topic.uid
     return ""
 
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.cluster.model import API_VERSION, GROUP, NAMESPACE, is_object_name
 from strandline_broker.yaml_text import TextError, decode, load_documents
@@ -51,6 +51,22 @@ _KAFKA_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 Signature = tuple[int, int, int]
 
 
+class ManifestKey(NamedTuple):
+    """Identifies the object that a manifest declares. `namespace` is empty for an object in its Cluster's namespace."""
+
+    kind: str
+    name: str
+    namespace: str = ""
+
+    @property
+    def path(self) -> str:
+        """The name for messages, after `<namespace>/` if there is a namespace."""
+        return f"{self.namespace}/{self.name}" if self.namespace else self.name
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.path}"
+
+
 @dataclass(frozen=True, slots=True)
 class Document:
     """A valid manifest with defaults applied, and its source file.
@@ -63,12 +79,12 @@ class Document:
     given: frozenset[str] = frozenset()
 
     @property
-    def key(self) -> tuple[str, str]:
-        """Kind and name. The name of an object outside its Cluster's namespace begins with `<namespace>/`."""
+    def key(self) -> ManifestKey:
+        """The object that the manifest declares."""
         metadata, reference = self.object["metadata"], self.object["spec"].get("clusterRef") or {}
         namespace = metadata.get("namespace")
         is_foreign = namespace and reference.get("namespace", namespace) != namespace
-        return self.object["kind"], f"{namespace}/{metadata['name']}" if is_foreign else metadata["name"]
+        return ManifestKey(self.object["kind"], metadata["name"], namespace if is_foreign else "")
 
 
 @dataclass(slots=True)
@@ -82,7 +98,7 @@ class FolderContent:
     """Files without any Kubernetes object. An editor may be in the middle of writing them."""
     namespaces: dict[str, dict[str, str]] = field(default_factory=dict)
     """The labels of Namespace manifests, by name."""
-    _declared: dict[tuple[str, str], Document] = field(default_factory=dict)
+    _declared: dict[ManifestKey, Document] = field(default_factory=dict)
 
     @property
     def bad_files(self) -> set[str]:
@@ -100,7 +116,7 @@ class FolderContent:
                 if allow_identical and first.object == document.object:
                     continue
                 why = f"is declared in {first.file} too; keep one of them"
-                self.problems.append(Problem(why, "", " ".join(document.key), document.file))
+                self.problems.append(Problem(why, "", str(document.key), document.file))
                 continue
             self.documents.append(document)
         self.problems += other.problems

@@ -215,9 +215,9 @@ def test_examples_are_valid_and_their_configs_are_kafkas() -> None:
     assert [str(problem) for problem in found.problems] == []
     assert len(found.documents) >= 4
     clusters = {
-        document.object["metadata"]["name"] for document in found.documents if document.key[0] == "Cluster"
+        document.object["metadata"]["name"] for document in found.documents if document.key.kind == "Cluster"
     }
     for document in found.documents:
         topic_config.validate(document.object["spec"].get("config", {}))
-        if document.key[0] == "Topic":
+        if document.key.kind == "Topic":
             assert document.object["spec"]["clusterRef"]["name"] in clusters

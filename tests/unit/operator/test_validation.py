@@ -227,7 +227,7 @@ def test_a_directory_scan_reports_valid_and_invalid_documents(tmp_path: Path) ->
     (tmp_path / ".hidden.yaml").write_text("nonsense")
     (tmp_path / "notes.txt").write_text("nonsense")
     found = load_path(tmp_path)
-    assert [document.key for document in found.documents] == [("Topic", "one"), ("Topic", "two")]
+    assert [str(document.key) for document in found.documents] == ["Topic one", "Topic two"]
     assert found.bad_files == {"b.yaml", "c.json"}
     assert "b.yaml: Topic one: is declared in a.yaml too; keep one of them" in map(str, found.problems)
 
@@ -291,7 +291,7 @@ def test_a_non_manifest_is_skipped_in_a_directory_and_rejected_if_named(tmp_path
     (tmp_path / "data.json").write_text(f'["{"x" * 2**20}"]')
     found = load_path(tmp_path)
     assert found.problems == []
-    assert [document.key for document in found.documents] == [("Topic", "one")]
+    assert [str(document.key) for document in found.documents] == ["Topic one"]
     assert {line.partition(":")[0] for line in found.foreign} == {*others, "data.json"}
     assert all(load_path(tmp_path / name).problems for name in others)
 
@@ -309,7 +309,7 @@ def test_links_are_followed_and_nothing_is_read_twice(tmp_path: Path) -> None:
     (folder / "itself").symlink_to(folder / "itself")
     found = load_path(folder)
     assert found.problems == []
-    assert sorted(document.key[1] for document in found.documents) == ["a", "b"]
+    assert sorted(document.key.path for document in found.documents) == ["a", "b"]
     assert "deep/a.yaml" in {document.file for document in found.documents}
     (folder / "gone.yaml").symlink_to(tmp_path / "nowhere")
     assert "gone.yaml: cannot be read: No such file" in str(load_path(folder).problems[0]), (
@@ -338,7 +338,7 @@ def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(
         manifests, "load_text", lambda data, file, **how: read.append(file) or load(data, file, **how)
     )
-    assert [document.key[1] for document in load_path(tmp_path, known).documents] == ["a", "b"]
+    assert [document.key.path for document in load_path(tmp_path, known).documents] == ["a", "b"]
     assert read == ["b.yaml"]
     assert before == load_path(tmp_path, known).documents[:1]
 
@@ -346,7 +346,7 @@ def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.M
 def test_a_list_object_holds_several() -> None:
     items = [{**TOPIC, "metadata": {"name": name}} for name in ("a", "b")]
     found = load_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}), "l.json")
-    assert [document.key[1] for document in found.documents] == ["a", "b"]
+    assert [document.key.path for document in found.documents] == ["a", "b"]
 
 
 @pytest.mark.parametrize(

@@ -47,9 +47,9 @@ class Topic(DeclaredObject):
         return "/" in self.cluster
 
     @property
-    def address(self) -> str:
-        """The name, preceded by `<namespace>/` if the Topic is outside its Cluster's namespace."""
-        return f"{self.meta.namespace}/{self.name}" if self.is_foreign else self.name
+    def foreign_namespace(self) -> str:
+        """The Topic's namespace if that is not its Cluster's, and otherwise empty."""
+        return self.meta.namespace if self.is_foreign else ""
 
     @property
     def precedence(self) -> tuple[str, bool, str]:
