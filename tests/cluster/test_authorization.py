@@ -386,6 +386,10 @@ CASES = [
         },
     ),
     Case(
+        ApiKey.UPDATE_FEATURES,
+        lambda t: {"timeout": SECOND, "feature_updates": [], "validate_only": False},
+    ),
+    Case(
         ApiKey.ELECT_LEADERS,
         lambda t: {
             "election_type": 0,

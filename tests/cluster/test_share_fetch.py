@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import re
 from unittest import mock
 
 import pytest
@@ -116,14 +118,91 @@ async def test_the_end_of_a_session_releases_records_but_forgetting_and_reopenin
     assert acquired(await a.fetch(share_session_epoch=0)) == []
     waiting = await b.park()
     assert ack_errors(await a.member.close_session(a.client, {q.partitions[0]: [Ack(1, 1)]})) == [NONE]
-    assert acquired(await waiting) == [(2, 3, 1)]
+    assert acquired(await waiting) == [(2, 3, 2)]
     waiting = await c.park()
     b.client.abort()
-    assert acquired(await waiting) == [(2, 3, 1)]
+    assert acquired(await waiting) == [(2, 3, 3)]
     c.client.abort()
     service = q.broker.share_delivery
     await until(lambda: (len(service.sessions), len(service.partitions), service.waiting) == (0, 0, {}))
     assert not q.broker.partition(TOPIC, 0).fetch_waiters
+
+
+@on_queue()
+async def test_a_record_that_crashes_its_worker_reaches_the_delivery_limit_alone(q):
+    await q.produce(4)
+    poison, counts, accepted = 1, [], set()
+    for number in range(8):
+        worker = await q.worker(f"m{number}")
+        while records := delivered(await worker.fetch(max_wait=1000)):
+            if fatal := [record for record in records if record.offset == poison]:
+                counts.append(fatal[0][2])
+                break
+            assert await worker.acknowledge(*(Ack(r.offset, r.offset) for r in records)) is NONE
+            accepted.update(record.offset for record in records)
+        worker.client.abort()
+        await until(lambda: not q.broker.share_delivery.partitions)  # the next worker loads the stored counts
+    assert (counts, accepted, await q.start_offset()) == ([1, 2, 3, 4, 5], {0, 2, 3}, 4)
+
+
+def test_a_session_ends_only_with_the_connection_that_fetches_and_logs_why(tmp_path, caplog):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            await q.produce(3)
+            a, other = await q.worker(), await q.made.connect(q.broker)
+            await a.fetch()
+            response = await a.member.acknowledge(
+                other, {q.partitions[0]: [Ack(0, 0)]}, share_session_epoch=1
+            )
+            assert ack_errors(response) == [NONE]
+            other.abort()
+            await asyncio.sleep(1)
+            first, a.client = a.client, await q.made.connect(q.broker)
+            assert ack_errors(await a.fetch(Ack(1, 1), share_session_epoch=2)) == [NONE]
+            first.abort()
+            await asyncio.sleep(1)
+            assert "session of member" not in caplog.text
+            a.client.abort()
+            await until(lambda: not q.broker.share_delivery.sessions)
+            a.client = await q.made.connect(q.broker)
+            assert (await a.fetch(share_session_epoch=3)).error_code is ErrorCode.SHARE_SESSION_NOT_FOUND
+
+    caplog.set_level(logging.INFO, "strandline_broker.api.share_delivery")
+    run(scenario())
+    assert re.search(
+        "the session of member 'a' ends, because .* was closed; 1 records are released", caplog.text
+    )
+    assert "member 'a' uses a session that does not exist" in caplog.text
+
+
+@on_queue()
+async def test_group_configs_change_the_limits_of_a_loaded_share_partition(q):
+    await q.configure(partition_max_record_locks="100")
+    await q.produce(100, 100)
+    a, b = await q.worker("a"), await q.worker("b")
+    assert acquired(await a.fetch()) == [(0, 99, 1)]
+    assert await a.acknowledge(Ack(0, 99, RENEW)) is NONE
+    waiting = await b.park()
+    await q.configure(
+        partition_max_record_locks="200", delivery_count_limit="2", renew_acknowledge_enable="false"
+    )
+    assert acquired(await asyncio.wait_for(waiting, 1)) == [(100, 199, 1)]
+    assert await a.acknowledge(Ack(0, 99, RENEW)) is ErrorCode.INVALID_RECORD_STATE
+    assert await a.acknowledge(Ack(0, 99, RELEASE)) is NONE
+    assert acquired(await a.fetch()) == [(0, 99, 2)]
+    assert await a.acknowledge(Ack(0, 99, RELEASE)) is NONE
+    assert await q.start_offset() == 100
+
+
+def test_configs_that_an_older_broker_would_ignore_are_rejected(tmp_path, monkeypatch):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            await q.configure(isolation_level="read_committed")
+            with pytest.raises(AssertionError, match="requires that all brokers are upgraded"):
+                await q.configure(delivery_count_limit="2")
+
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 5)
+    run(scenario())
 
 
 @on_queue(**SHORT_LOCKS, group_share_delivery_count_limit="2")

@@ -10,13 +10,15 @@ from tests.harness.compacted_trio import table
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
-from tests.harness.raw_client import row
+from tests.harness.raw_client import FETCH_V, fetch, row
 from tests.harness.share_client import ACCEPT, RECORD_LIMIT, RELEASE, Ack, acquired, delivered
 from tests.harness.share_queue import Queue
 from tests.harness.trio import TOPIC, states, trio
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.problems import Kind
 from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 
 UNCLEAN = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
@@ -203,5 +205,52 @@ def test_a_bucket_outage_is_reported_and_skips_nothing(tmp_path):
             assert row(responses[-1]).error_code is ErrorCode.KAFKA_STORAGE_ERROR
             bucket.plan = None
             assert [delivery.value for delivery in await a.drain()] == tiered_trio.texts(0, 30)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("strategy", "outcome"),
+    [("earliest", "restored"), ("earliest", "deleted"), ("by_duration:P36500D", "restored")],
+)
+def test_a_group_waits_for_a_missing_object_and_reports_it(tmp_path, strategy, outcome):
+    async def scenario():
+        bucket = MemoryStore()
+        async with trio(tmp_path, bucket=bucket, tiering_scrub_interval_ms="2000", **TIERING) as three:
+            await tiered_trio.started(three)
+            await tiered_trio.write(three, 0, 60)
+            leader = await tiered_trio.tiered(three, 40)
+            partition = leader.partition(TOPIC, 0)
+            remote = partition.tier.remote
+            key = remote._ref(await remote._entry(0)).key
+            backup = bucket.objects[key]
+            await bucket.delete([key])
+            async with three.client(leader) as client:  # a failed read starts the search for missing objects
+                await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 0}, max_wait_ms=500))
+            await until(lambda: partition.earliest_offset > 0)
+            first = partition.earliest_offset if outcome == "deleted" else 0
+
+            def blocked():
+                return [
+                    problem.cause
+                    for problem in leader.problems
+                    if problem.kind is Kind.SHARE_PARTITION_BLOCKED
+                ]
+
+            a = await (await at_leader(three, -1, auto_offset_reset=strategy)).worker()
+            responses = [await a.fetch(max_wait=1000) for _ in range(4)]
+            assert not any(map(acquired, responses))
+            assert row(responses[-1]).error_code in (
+                ErrorCode.KAFKA_STORAGE_ERROR,
+                ErrorCode.OFFSET_NOT_AVAILABLE,
+            )
+            assert blocked()[0].startswith("share group 'g' waits for records that cannot be read")
+            if outcome == "deleted":
+                await partition.delete_records(first)
+            else:
+                bucket.objects[key] = backup
+            await until(lambda: partition.earliest_offset == partition.log_start_offset == first)
+            assert [delivery.value for delivery in await a.drain()] == tiered_trio.texts(first, 60)
+            assert not blocked()
 
     run(scenario())

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import ConsumerMember, committed, coordinates
@@ -19,15 +20,16 @@ from tests.harness.share_client import (
 )
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_broker.coordinator import groups as group_coordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.controller.flush import request_flush
 
 
-async def started(place, phase):
+async def started(place, phase, partitions=1):
     """Start a site's broker after its restore, and return the restore's status, the broker and a connection."""
-    await place.made.create_topic("t")
+    await place.made.create_topic("t", partitions)
     status = await place.reaches(phase)
     broker = await place.start_broker(tiering_offsets_snapshot_interval_ms="5000")
     await leads(broker, "t")
@@ -95,6 +97,35 @@ def test_flushed_groups_are_listed_and_can_be_resumed_reset_and_deleted(tmp_path
             assert status["groups"] == 2
             assert await receive(client) == [b"b"]
 
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_saved", [True, False])
+def test_partitions_that_were_added_to_a_stopped_group_start_at_their_first_record(
+    tmp_path, monkeypatch, is_saved
+):
+    async def scenario():
+        bucket, both = MemoryStore(), {("t", 0): 0, ("t", 1): 0}
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Skipped")
+            await alter_offsets(client, {("t", 0): 0})
+            topics = [{"name": "t", "count": 2, "assignments": None}]
+            await client.ask(
+                ApiKey.CREATE_PARTITIONS, 3, {"topics": topics, "timeout": 5000, "validate_only": False}
+            )
+            await leads(broker, "t", 2)
+            await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce("t", {1: batch(b"waiting")}))
+            await asyncio.sleep(2)
+            assert await start_offsets(client) == (both if is_saved else {("t", 0): 0})
+            await flush(place, broker)
+
+        async with site(tmp_path, bucket) as place:
+            _, broker, client = await started(place, "Completed", partitions=2)
+            await eventually(lambda: start_offsets(client), both.__eq__)
+            assert await receive(client) == [b"waiting"]
+
+    if not is_saved:
+        monkeypatch.setattr(group_coordinator, "_SHARE_PASS_DELAY_S", 3600)
     run(scenario())
 
 

@@ -49,6 +49,7 @@ from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import check_min_isr
 from strandline_broker.cluster import broker_config, group_config, tenancy, topic_config
 from strandline_broker.cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
+from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.cluster.group_config import GROUP_CONFIGS
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import ALL_BROKERS, Topic
@@ -394,6 +395,10 @@ async def _alter_state(
 
 def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
     new = change.apply(old, lambda name: _list_default(group_config.GROUP_CONFIGS.get(name)))
+    if broker.view.format_version < FORMAT_6 and (
+        names := group_config.FORMAT_6_CONFIGS & (new.keys() - old.keys())
+    ):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{min(names)} requires that all brokers are upgraded.")
     try:
         return group_config.validate(new, broker.config.share_lock_range_ms)
     except InvalidTopicConfig as error:

@@ -2,8 +2,8 @@
 
 They are stored in `ClusterState.groupConfigs` by group id. The Kafka admin API describes and alters them.
 
-Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`. The limits are the defaults of
-Kafka's broker settings, such as `group.consumer.min.session.timeout.ms`.
+Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`; Kafka 4.3 for `FORMAT_6_CONFIGS`.
+The limits are the defaults of Kafka's broker settings, such as `group.consumer.min.session.timeout.ms`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import replace
 from strandline_broker.cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
 from strandline_broker.cluster.topic_config import TopicConfig as ConfigKey
 
-__all__ = ["GROUP_CONFIGS", "effective", "validate"]
+__all__ = ["FORMAT_6_CONFIGS", "GROUP_CONFIGS", "effective", "validate"]
 
 _BY_DURATION = re.compile(
     r"by_duration:P(?=.)([0-9]{1,18}D)?(T(?=.)([0-9]{1,18}H)?([0-9]{1,18}M)?([0-9]{1,18}(\.[0-9]{1,9})?S)?)?",
@@ -23,6 +23,10 @@ _BY_DURATION = re.compile(
 )
 _AUTO_OFFSET_RESET = "share.auto.offset.reset"
 _LOCK_DURATION = "share.record.lock.duration.ms"
+FORMAT_6_CONFIGS = frozenset(
+    {"share.delivery.count.limit", "share.partition.max.record.locks", "share.renew.acknowledge.enable"}
+)
+"""The configs that a broker with an earlier format version would ignore."""
 
 
 def _milliseconds(
@@ -71,6 +75,15 @@ _TABLE = (
         "Where a share group starts reading a partition for which it has no offset: `earliest`, `latest`, or "
         "`by_duration:<ISO 8601 duration>` for that long ago.",
     ),
+    ConfigKey(
+        "share.delivery.count.limit",
+        ConfigType.INT,
+        "5",
+        "Number of deliveries after which a share group drops an unacknowledged record.",
+        broker_synonyms=("group.share.delivery.count.limit",),
+        minimum=2,
+        maximum=10,
+    ),
     _heartbeat_interval("share"),
     ConfigKey(
         "share.isolation.level",
@@ -79,6 +92,15 @@ _TABLE = (
         "Whether a share group also gets records of transactions that are open or were aborted.",
         choices=("read_committed", "read_uncommitted"),
     ),
+    ConfigKey(
+        "share.partition.max.record.locks",
+        ConfigType.INT,
+        "2000",
+        "Maximum number of records that a share group may have in flight in one partition.",
+        broker_synonyms=("group.share.partition.max.record.locks",),
+        minimum=100,
+        maximum=4_000,
+    ),
     _milliseconds(
         _LOCK_DURATION,
         30_000,
@@ -86,6 +108,12 @@ _TABLE = (
         minimum=15_000,
         maximum=60_000,
         broker_name="group.share.record.lock.duration.ms",
+    ),
+    ConfigKey(
+        "share.renew.acknowledge.enable",
+        ConfigType.BOOLEAN,
+        "true",
+        "Whether the members of a share group may renew the locks on their records.",
     ),
     _session_timeout("share"),
     _heartbeat_interval("streams"),

@@ -698,14 +698,16 @@ class BrokerConfig(TieringConfig):
     )
     group_share_delivery_count_limit: int = key(
         5,
-        "Number of deliveries to a share group after which an unacknowledged record is archived.",
+        "Number of deliveries to a share group after which an unacknowledged record is archived, unless the "
+        "group sets `share.delivery.count.limit`.",
         kafka="group.share.delivery.count.limit",
         minimum=2,
         maximum=10,
     )
     group_share_partition_max_record_locks: int = key(
         2_000,
-        "Maximum number of records that a share group may have in flight in one partition.",
+        "Maximum number of records that a share group may have in flight in one partition, unless the group "
+        "sets `share.partition.max.record.locks`.",
         kafka="group.share.partition.max.record.locks",
         minimum=100,
         maximum=10_000,

@@ -53,6 +53,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_SHARE_PASS_DELAY_S = 1.0
+
 
 class GroupCoordinator:
     """All groups whose partition of `__consumer_offsets` this broker leads."""
@@ -79,6 +81,7 @@ class GroupCoordinator:
         self.end_offsets = EndOffsets(connect)
         self._share_state = share_state
         self._share_lifecycle: ShareLifecycle | None = None
+        self._share_pass: asyncio.TimerHandle | None = None
         self._loop = loop
         self._view = view
         self._partition_count = 0
@@ -215,6 +218,8 @@ class GroupCoordinator:
     async def close(self) -> None:
         """Stop, and fail all waiting requests with NOT_COORDINATOR."""
         self._stop_listening()
+        if self._share_pass is not None:
+            self._share_pass.cancel()
         await self._runtime.close()
         if self._share_lifecycle is not None:
             await self._share_lifecycle.close()
@@ -222,6 +227,9 @@ class GroupCoordinator:
 
     def _on_active(self, slot: Slot[GroupShard]) -> None:
         self._forget_offsets(slot)
+        self._resume_share_groups(slot)
+
+    def _resume_share_groups(self, slot: Slot[GroupShard]) -> None:
         for group_id in slot.machine.share_group_ids():
             self.share_lifecycle.resume(group_id)
 
@@ -255,9 +263,22 @@ class GroupCoordinator:
         if change.kind in (ACCESS_RULES, CLUSTER):
             self._cluster.permissions_changed()
         elif change.kind in (CLUSTER_STATE, PARTITION_SET):
-            parts = (change.old, change.new)
+            parts, version = (change.old, change.new), self._cluster.version
             self._copy_metadata({part.topic_name for part in parts if isinstance(part, PartitionSet)})
             self._track_deletions(change)
+            if self._share_lifecycle is not None and self._cluster.version != version:
+                self._resume_share_groups_soon()
+
+    def _resume_share_groups_soon(self) -> None:
+        """Let the share groups initialize added partitions. One pass covers all changes of topics within a second."""
+
+        def resume() -> None:
+            self._share_pass = None
+            for slot in self._runtime.active_slots():
+                self._resume_share_groups(slot)
+
+        if self._share_pass is None:
+            self._share_pass = self._loop.call_later(_SHARE_PASS_DELAY_S, resume)
 
     def _copy_metadata(self, topic_names: Iterable[str]) -> None:
         """Copy the group configs and the named topics from the view to the shards' metadata."""

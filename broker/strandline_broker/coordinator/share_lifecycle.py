@@ -107,7 +107,7 @@ class ShareLifecycle:
         self._log = RateLimitedLog(logger, loop.time, burst=20, lines_per_s=1)
 
     def resume(self, group_id: str) -> None:
-        """Start the group's task if it has work. Call this after a heartbeat, and after its shard was loaded."""
+        """Start the group's task if it has work. Call this after a heartbeat, a change of topics, or a load."""
         group = None if group_id in self._workers else self._find(group_id)
         if group is not None and (lifecycle.has_pending(group) or self._needs_audit(group)):
             self._start_worker(group_id)

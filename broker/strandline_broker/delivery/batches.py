@@ -286,9 +286,10 @@ class PartitionReader:
         reads.remove_waiter(read, self._waiter)
         if read.error is not None:
             reads.consume(read)
-            if read.error.code is ErrorCode.OFFSET_OUT_OF_RANGE:
-                return None  # the log start has moved, and the next attempt skips to it
-            raise read.error
+            if offset < partition.log_start_offset:
+                return None  # the next attempt skips to the log start
+            # A missing or damaged object may be restored. Clients retry this error, and continue with other partitions.
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, read.error.message)
         end = max((header.next_offset for _, header in iter_batches(read.data or b"")), default=offset)
         self._span = _RemoteSpan(offset, end, read.ended_at)
         return read

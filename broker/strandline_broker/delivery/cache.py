@@ -79,6 +79,11 @@ class SharePartitions:
         """Remove a share partition that has closed."""
         del self._leaders[leader.key.group_id, (leader.partition.topic_id, leader.partition.index)]
 
+    def apply_group_configs(self) -> None:
+        """Apply the limits that the groups have now."""
+        for leader in self._leaders.values():
+            leader.apply_group_configs()
+
     def roles_changed(self) -> None:
         """Close the share partitions whose partitions this broker no longer leads, or whose topics were deleted."""
         for (_, name), leader in list(self._leaders.items()):

@@ -27,6 +27,7 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.problems import Kind
 from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
 from strandline_broker.share.state import UNSET
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.limits import RateLimitedLog
+    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.seams.clock import Clock
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
 LEASE_S: Final = 0.5
 VERIFY_INTERVAL_S: Final = 30.0
 """How often a share partition that has fetches but no writes checks whether its stored state was reset."""
+_READ_FAILURES_UNTIL_BLOCKED: Final = 2
 _MAX_RETRY_DELAY_S: Final = 1.0
 _NO_CONFIGS: Final[Mapping[str, str]] = {}
 
@@ -74,12 +77,37 @@ class Environment:
     rng: random.Random
     loop: asyncio.AbstractEventLoop
     log: RateLimitedLog
+    problems: Problems
     counters: DeliveryCounters = field(default_factory=DeliveryCounters)
 
     def group_configs(self, group_id: str) -> Mapping[str, str]:
         """Return the configs that a group sets."""
         state = self.view.state
         return state.group_configs.get(group_id, _NO_CONFIGS) if state is not None else _NO_CONFIGS
+
+    def limits(self, group_id: str) -> tuple[int, int]:
+        """Return a group's delivery limit, and the number of records that it may have in flight in a partition."""
+        config = self.config
+        return (
+            self._number(group_id, "share.delivery.count.limit", config.group_share_delivery_count_limit),
+            self._number(
+                group_id, "share.partition.max.record.locks", config.group_share_partition_max_record_locks
+            ),
+        )
+
+    def lock_duration_ms(self, group_id: str) -> int:
+        """Return the time that a group's members have to acknowledge a record."""
+        return self._number(
+            group_id, "share.record.lock.duration.ms", self.config.group_share_record_lock_duration_ms
+        )
+
+    def _number(self, group_id: str, name: str, default: int) -> int:
+        text = self.group_configs(group_id).get(name, "")
+        return int(text) if text.isdecimal() else default
+
+    def may_renew(self, group_id: str) -> bool:
+        """Return whether a group's members may renew their locks."""
+        return self.group_configs(group_id).get("share.renew.acknowledge.enable") != "false"
 
     def reads_committed(self, group_id: str) -> bool:
         """Return whether a group gets only committed records."""
@@ -112,6 +140,8 @@ class SharePartitionLeader:
         self._state: SharePartition | None = None
         self._epochs: tuple[EpochStart, ...] = ()
         self._counted_ranges = self._session_count = 0
+        self._read_failures = 0
+        """The number of consecutive attempts that could not read the next records."""
         self.is_closed = False
         self.error: KafkaError | None = None
         """Why the share partition closed or the last call failed. Closed without an error, it may be loaded again."""
@@ -148,12 +178,14 @@ class SharePartitionLeader:
         self._proceed()
         return self._added_sessions
 
-    def remove_session(self, member_id: str | None) -> None:
-        """Stop counting a session. If `member_id` is given, the session has ended and its records are released."""
+    def remove_session(self, member_id: str | None) -> int:
+        """Stop counting a session. If `member_id` is given, release that member's records and return their number."""
         self._session_count -= 1
-        if member_id is not None and (state := self._state) is not None:
-            self.withdraw(member_id, state.start_offset, state.end_offset)
+        released = 0
+        if member_id is not None and self._state is not None and self.is_current:
+            released = self._state.release_member(member_id)
         self._proceed()
+        return released
 
     def add_waiter(self, waiter: ShareWaiter) -> None:
         """Queue a fetch. Fetches get records in the order in which they began to wait."""
@@ -191,6 +223,12 @@ class SharePartitionLeader:
             return offset < self.partition.last_stable_offset
         return offset < self.partition.high_watermark
 
+    def apply_group_configs(self) -> None:
+        """Apply the limits that the group has now."""
+        if self._state is not None:
+            self._state.set_limits(*self._env.limits(self.key.group_id))
+            self.data_arrived(0)
+
     # -- records -------------------------------------------------------------------------------------------------------
 
     def next_offset(self, *, committed: bool) -> int | None:
@@ -198,9 +236,11 @@ class SharePartitionLeader:
         state, partition = self._state, self.partition
         if state is None:
             return None
-        log_start = partition.log.start_offset if partition.tier is None else partition.tier.readable_from
+        # Records whose objects are missing are above this offset. They may return, so they are not archived.
+        log_start = partition.log_start_offset
         if log_start > state.start_offset:
             state.skip(state.start_offset, log_start)
+            self._clear_read_failures()
             self._proceed()
         offset = state.next_offset()
         end = partition.last_stable_offset if committed else partition.high_watermark
@@ -235,14 +275,37 @@ class SharePartitionLeader:
             acquired, parts = self._reader.acquire(
                 self._state, offset, demand, room_bytes, committed=committed
             )
+        except KafkaError as error:
+            self._note_read_failure(error)
+            raise
+        else:
             if acquired:
                 self._expire_locks_by(demand.lock_deadline)
+                self._clear_read_failures()
             return acquired, parts
         finally:
             self._proceed()
 
+    def _note_read_failure(self, error: KafkaError) -> None:
+        """Report that the group waits, once the failure has repeated."""
+        self._read_failures += 1
+        if self._read_failures < _READ_FAILURES_UNTIL_BLOCKED:
+            return
+        group_id, topic_id, index = self.key
+        cause = f"share group {quoted(group_id)} waits for records that cannot be read: {error.message}"
+        self._env.problems.report(Kind.SHARE_PARTITION_BLOCKED, cause, (topic_id, index), key=group_id)
+        if self._read_failures == _READ_FAILURES_UNTIL_BLOCKED:
+            advice = "restore the records, or give them up with `strandline groups reset` or DeleteRecords"
+            self._env.log.log(logging.WARNING, "blocked", f"{self.partition!r}: {cause}; {advice}")
+
+    def _clear_read_failures(self) -> None:
+        if self._read_failures:
+            self._read_failures = 0
+            group_id, topic_id, index = self.key
+            self._env.problems.clear(Kind.SHARE_PARTITION_BLOCKED, (topic_id, index), key=group_id)
+
     def withdraw(self, member_id: str, first: int, end: int) -> None:
-        """Undo a member's acquisitions in `[first, end)`."""
+        """Undo a member's acquisitions in `[first, end)`, whose records are not sent."""
         if self._state is not None:
             self._state.withdraw(member_id, first, end)
             self.data_arrived(0)
@@ -332,10 +395,12 @@ class SharePartitionLeader:
             self._writable_from = env.loop.time() + LEASE_S
             stored = await undo_truncated(env.store, key, partition, epoch, stored)
         self._epochs = stored.epochs
+        self._clear_read_failures()
+        delivery_limit, max_in_flight = env.limits(key.group_id)
         self._state = SharePartition(
             stored,
-            delivery_limit=env.config.group_share_delivery_count_limit,
-            max_in_flight=env.config.group_share_partition_max_record_locks,
+            delivery_limit=delivery_limit,
+            max_in_flight=max_in_flight,
             counters=env.counters,
             on_limit=self._log_dropped,
         )
@@ -418,6 +483,8 @@ class SharePartitionLeader:
     def _retry_later(self, error: KafkaError) -> None:
         text = f"{self.partition!r}: share group {quoted(self.key.group_id)} gets no records for now: {error}"
         self._env.log.log(logging.WARNING, "unavailable", text)
+        if error.code is ErrorCode.KAFKA_STORAGE_ERROR and self._state is None:
+            self._note_read_failure(error)
         self.error = error
         self._pause = self._env.loop.call_later(self._backoff.next_s(), self._resume)
         self._fail_acknowledgements(error)
@@ -440,6 +507,7 @@ class SharePartitionLeader:
             if pending is not None:
                 pending.cancel()
         self._count_ranges()
+        self._clear_read_failures()
         self._owner.remove(self)
         if self._waiters or self._writing or self._unwritten:
             # The caller may be handling another request, or changing the roles of partitions.

@@ -40,13 +40,21 @@ async def begin_state(
 
 
 async def _reset_offset(partition: Partition, strategy: str, now_ms: int) -> int:
+    """Return the offset at which a group starts. It is not after records whose objects are missing from the bucket."""
     if strategy == "earliest":
-        return partition.earliest_offset
+        return min(
+            partition.earliest_offset, partition.log_start_offset
+        )  # the first raises while both are unknown
     high_watermark = partition.high_watermark
     if strategy != "latest":
         age_ms = sum(float(number) * _UNIT_MS[unit] for number, unit in _DURATION_PART.findall(strategy))
         found = await partition.offset_for_timestamp(max(now_ms - int(age_ms), 0), high_watermark)
         if found is not None:
+            if partition.log_start_offset < found.offset <= partition.earliest_offset:
+                raise KafkaError(
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"the records before offset {found.offset} are missing from the bucket",
+                )
             return found.offset
     if high_watermark < partition.leader_epoch_start_offset:
         raise KafkaError(

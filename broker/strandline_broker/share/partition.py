@@ -13,7 +13,8 @@ changed range is *pending* until a write that contains it is committed. Every up
 range is not delivered, so a record is delivered again only when its delivery count is durable. `start_offset` moves only
 with a commit, so the in-flight window also limits what a leader can deliver while its writes fail.
 
-Acquisitions are not stored. A new leader therefore knows only the deliveries that ended with a release or an expired lock.
+Acquisitions are not stored. A new leader therefore knows only the deliveries that have ended: with a release, with an
+expired lock, or with the member's session.
 
 Source: Apache Kafka 4.2, `SharePartition`, `InFlightState`; KIP-932, KIP-1206, KIP-1222.
 """
@@ -151,9 +152,7 @@ class SharePartition:
         `on_limit` gets the first and the last offset of each range that is archived at the delivery limit.
         """
         self._state_epoch, self._generation = stored.state_epoch, stored.generation
-        self._delivery_limit = delivery_limit
-        self._isolate_from = max(2, math.ceil(delivery_limit / 2))
-        self._max_in_flight = max_in_flight
+        self.set_limits(delivery_limit, max_in_flight)
         self._counters = counters
         self._on_limit = on_limit
         self.start_offset = self.end_offset = stored.start_offset
@@ -169,6 +168,12 @@ class SharePartition:
         self._in_flight = 0
         self._may_have_available = True
         self._compact(self._done_until())
+
+    def set_limits(self, delivery_limit: int, max_in_flight: int) -> None:
+        """Change the limits. An available record that has reached a lowered delivery limit gets one more delivery."""
+        self._delivery_limit = delivery_limit
+        self._isolate_from = max(2, math.ceil(delivery_limit / 2))
+        self._max_in_flight = max_in_flight
 
     @property
     def range_count(self) -> int:
@@ -226,9 +231,10 @@ class SharePartition:
         return _Offer(self.end_offset, end, end + MAX_WINDOW_OVERSHOOT, is_isolated=False)
 
     def _offer_again(self, entry: _Range) -> _Offer:
-        """Offer an available range. Its second half of attempts has ever fewer records, and the last attempt has one.
+        """Offer an available range, or a part of it.
 
-        A record that makes its consumer fail therefore does not take its neighbours to the delivery limit.
+        Once half of the delivery limit is used, each attempt gets half as many records as the one before, and the last
+        attempt gets one. A record that makes its consumer fail therefore does not take its neighbours to the limit.
         """
         halvings = entry.delivery_count - self._isolate_from + 1
         if halvings <= 0:
@@ -305,6 +311,19 @@ class SharePartition:
                 entry.member_id = None
                 self._end_delivery(entry, AcknowledgeType.RELEASE)
 
+    def release_member(self, member_id: str) -> int:
+        """Release the records of a member whose session has ended, and return their number.
+
+        The deliveries count, so that a record that crashes its consumer reaches the delivery limit (KAFKA-19972).
+        """
+        count = 0
+        for entry in self._ranges:
+            if entry.state is _ACQUIRED and entry.member_id == member_id:
+                count += entry.end - entry.first
+                entry.member_id = None
+                self._end_delivery(entry, AcknowledgeType.RELEASE)
+        return count
+
     def next_lock_deadline(self) -> float | None:
         """Return the time at which the first lock expires, or None if no record is acquired."""
         return min((entry.lock_deadline for entry in self._ranges if entry.state is _ACQUIRED), default=None)
@@ -312,7 +331,7 @@ class SharePartition:
     def withdraw(self, member_id: str, first: int, end: int) -> None:
         """Undo a member's acquisitions in `[first, end)`, which must not begin or end inside an acquisition.
 
-        The deliveries do not count, as in Kafka when a session ends. This restores the stored state and needs no update.
+        Use it only for records that are not sent. It restores the stored state, so it needs no update.
         """
         for entry in self._overlapping(first, end):
             if entry.state is _ACQUIRED and entry.member_id == member_id:

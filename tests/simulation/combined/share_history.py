@@ -42,6 +42,8 @@ class Delivery:
     acquired_at: float
     id: bytes = b""
     """The record's id. It is empty if the offset has no record, or if the response was lost."""
+    share_partition: object = field(default=None, repr=False)
+    """The loaded share partition that made the delivery."""
     requested_at: float = -math.inf
     """The send time of the fetch, if its response has arrived."""
     session: Session = field(default_factory=Session, repr=False)
@@ -152,6 +154,12 @@ class ShareHistory:
         for first, second in self._pairs(lambda one: (one.log, one.offset, one.leader_epoch)):
             if second.acquired_at < first.locked_until:
                 yield "two locks", f"{second} during {first}"
+
+    def check_counts(self) -> Iterator[Finding]:
+        """While a share partition stays loaded, every delivery counts, even if its member dies."""
+        for first, second in self._pairs(lambda one: (one.share_partition, one.offset)):
+            if second.count <= first.count:
+                yield "delivery not counted", f"{second} after {first}"
 
     def check_records(self, history: History) -> Iterator[Finding]:
         """Each record must have the offset that its producer was told, and with `read_committed` must not be aborted."""

@@ -49,6 +49,14 @@ def _no_delivery_limit() -> list[Patch]:
     return [(SharePartition, "_state_after", lambda self, kind, entry: partition._STATE_AFTER[kind])]
 
 
+def _forget_deliveries_of_dead_members() -> list[Patch]:
+    def mutated(self: SharePartition, member_id: str) -> int:
+        self.withdraw(member_id, self.start_offset, self.end_offset)
+        return 0
+
+    return [(SharePartition, "release_member", mutated)]
+
+
 def _deliver_aborted_batches() -> list[Patch]:
     return [(batches._Aborted, "contains", lambda *args: False)]
 
@@ -142,6 +150,13 @@ SHARE_MUTANTS: dict[str, CombinedMutant] = {
         _no_delivery_limit,
         (start_workers(), step(3.0, "elect-preferred")),
         rule="wrong delivery count",
+        topics=_TOPICS,
+    ),
+    "crash-is-not-a-delivery": CombinedMutant(
+        "a delivery does not count if its member dies",
+        _forget_deliveries_of_dead_members,
+        (start_workers(), *(step(4.0 + n, "kill-worker", worker=n, lasts=1.0, wait=2.0) for n in range(3))),
+        rule="delivery not counted",
         topics=_TOPICS,
     ),
     "aborted-records-shared": CombinedMutant(

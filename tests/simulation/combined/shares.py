@@ -143,7 +143,7 @@ class Shares(Feature):
             ids = {seen.offset: seen.id for seen in replay_local(partition)} if needs_ids else {}
             for offset in range(first, last + 1):
                 delivery = Delivery(log, offset, member, count, partition.leader_epoch, cluster.loop.time())
-                delivery.id = ids.get(offset, b"")
+                delivery.id, delivery.share_partition = ids.get(offset, b""), leader
                 group.history.deliveries.append(delivery)
                 group.acquired[member, node.id, leader.key[1:], offset] = delivery
 
@@ -305,6 +305,7 @@ class Shares(Feature):
             history, required = group.history, list(self._required(group))
             yield from history.check_confirmations()
             yield from history.check_locks()
+            yield from history.check_counts()
             yield from history.check_records(self.world.history)
             yield from history.check_finished(required)
             at_limit = sum(one.count == DELIVERY_LIMIT and not one.is_finished for one in history.deliveries)

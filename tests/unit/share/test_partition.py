@@ -187,6 +187,14 @@ class AgainstRecords(RuleBasedStateMachine):
 
     @rule(member=MEMBERS)
     def close_session(self, member):
+        held = [r for r in self.records.values() if r.state is ACQUIRED and r.member == member]
+        assert self.partition.release_member(member) == len(held)
+        for record in held:
+            record.member = None
+            self.change(record, AVAILABLE)
+
+    @rule(member=MEMBERS)
+    def withdraw(self, member):
         self.partition.withdraw(member, self.start, self.end)
         for record in self.records.values():
             if record.state is ACQUIRED and record.member == member:

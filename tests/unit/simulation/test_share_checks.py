@@ -158,3 +158,15 @@ def test_a_restored_start_offset_comes_from_the_snapshot(restored, snapshot, flu
 def test_a_returning_leader_diverges_below_its_log_end():
     assert divergence([(0, 0), (1, 14)], [(0, 0), (2, 23)]) == 14
     assert divergence([(0, 0)], [(0, 0), (1, 23)]) == 23
+
+
+@pytest.mark.parametrize(
+    ("second", "expected"),
+    [
+        (delivery(2, count=2), []),
+        (delivery(2), ["delivery not counted"]),
+        (delivery(2, share_partition="loaded again"), []),
+    ],
+)
+def test_every_delivery_of_a_loaded_share_partition_counts(second, expected):
+    assert rules(history(delivery(1), second).check_counts()) == expected

@@ -58,5 +58,6 @@ def _session(service: ShareDelivery, connection: Connection, request: ShareReque
         return service.sessions.open(group_id, member_id, connection, request.partitions)
     session = service.sessions.resume(group_id, member_id, connection, request.session_epoch)
     if request.session_epoch != FINAL_EPOCH:
+        service.sessions.move(session, connection)
         service.sessions.update(session, request.partitions, request.forgotten)
     return session

@@ -19,12 +19,12 @@ from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_E
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import Pending
-from strandline_broker.share.partition import Demand, check_acknowledgements
+from strandline_broker.share.partition import AcknowledgeType, Demand, check_acknowledgements
 from strandline_broker.wire.share import PartitionResult, ShareResponse
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from strandline_broker.api.fetch_sessions import TopicKey
     from strandline_broker.api.share_delivery.service import ShareDelivery
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.apis import RequestHeader
-    from strandline_broker.wire.share import ShareRequest, TopicIdPartition
+    from strandline_broker.wire.share import AcknowledgementBatch, ShareRequest, TopicIdPartition
 
     Encoder = Callable[[int, int, ShareResponse], Response]
 
@@ -80,13 +80,10 @@ class ShareOperation(Pending):
         env = self._service.env
         self._session, self._request_count = session, session.request_count
         self._is_committed_only = env.reads_committed(session.group_id)
-        duration = env.group_configs(session.group_id).get("share.record.lock.duration.ms", "")
-        self._lock_duration_ms = (
-            int(duration) if duration.isdecimal() else env.config.group_share_record_lock_duration_ms
-        )
+        self._lock_duration_ms = env.lock_duration_ms(session.group_id)
         self._acknowledge()
         if self._request.session_epoch == FINAL_EPOCH:
-            self._service.sessions.close(session)
+            self._service.sessions.close(session, "the member closed it")
         if self._service.waiting_rows + len(self._results) > MAX_WAITING_ROWS:
             note_reached(
                 "share_waiting_rows", f"waiting share requests have {self._service.waiting_rows} results"
@@ -144,6 +141,8 @@ class ShareOperation(Pending):
                 continue
             try:
                 check_acknowledgements(batches, may_renew=request.is_renewal)
+                if request.is_renewal and not self._service.env.may_renew(session.group_id):
+                    _reject_renewals(batches)
                 leader = self._service.partitions.get(session.group_id, name)
                 confirm = partial(self._confirmed, row)
                 if leader.acknowledge(session.member_id, batches, renewed_deadline, confirm):
@@ -397,3 +396,11 @@ class ShareOperation(Pending):
             leader.remove_waiter(self)
         if self._timer is not None:
             self._timer.cancel()
+
+
+def _reject_renewals(batches: Sequence[AcknowledgementBatch]) -> None:
+    if any(AcknowledgeType.RENEW in types for _, _, types in batches):
+        raise KafkaError(
+            ErrorCode.INVALID_RECORD_STATE,
+            "The group does not renew locks. Set share.renew.acknowledge.enable=true.",
+        )

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.brokers import share_version
 from strandline_broker.api.share_delivery.sessions import ShareSessions
+from strandline_broker.cluster.model import CLUSTER_STATE
 from strandline_broker.delivery.cache import SharePartitions
 from strandline_broker.delivery.leader import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.api.context import BrokerApi
+    from strandline_broker.cluster.view import Change
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
@@ -48,13 +50,22 @@ class ShareDelivery:
             rng=broker.rng,
             loop=asyncio.get_running_loop(),
             log=RateLimitedLog(logger, broker.clock.monotonic),
+            problems=broker.problems,
         )
         self.counters = self.env.counters
-        self.sessions = ShareSessions(config.group_share_max_share_sessions)
+        self.sessions = ShareSessions(
+            config.group_share_max_share_sessions,
+            RateLimitedLog(logger, broker.clock.monotonic, burst=100, lines_per_s=2),
+        )
         self.partitions = SharePartitions(replicas, self.env)
         self.waiting: dict[Connection, Callable[[], None]] = {}
         """For each connection with an unfinished request, a function that abandons the request."""
         self.waiting_rows = 0
+        self._stop_listening = broker.view.on_change(self._on_change)
+
+    def _on_change(self, change: Change) -> None:
+        if change.kind == CLUSTER_STATE and change.substantial:
+            self.partitions.apply_group_configs()
 
     def admit(self, connection: Connection, request: ShareRequest) -> tuple[str, str]:
         """Return the group id and member id of a request that may be served. Raises KafkaError."""
@@ -79,4 +90,5 @@ class ShareDelivery:
 
     def close(self) -> None:
         """Stop all timers and loads. The connections must be closed first."""
+        self._stop_listening()
         self.partitions.close()

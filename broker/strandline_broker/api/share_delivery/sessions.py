@@ -1,25 +1,31 @@
 """Share sessions: the partitions that a member fetches from this broker, and the order of its requests.
 
 A ShareFetch with epoch 0 opens a session, and each later request has the next epoch. The session ends with epoch -1 or with
-its connection, which releases the member's records. A member that forgets a partition or opens its session again keeps its
-locks. Unlike fetch sessions, share sessions are never evicted. Only the principal that opened a session may use or replace
-it, because member ids are no secret. Kafka does not check this.
+its connection, which releases the member's records and counts their deliveries. A member that forgets a partition or opens
+its session again keeps its locks. Unlike fetch sessions, share sessions are never evicted. Only the principal that opened a
+session may use or replace it, because member ids are no secret. Kafka does not check this.
+
+The member always learns that its session has ended: it ended the session itself, its request got an error, or the
+connection on which it fetches was closed. A session therefore follows its fetches to another connection, but not its
+ShareAcknowledge requests. In Kafka, a session stays with the connection that opened it.
 
 Source: Apache Kafka 4.2, `SharePartitionManager`, `ShareSessionCache`.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import LimitReached
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from strandline_broker.delivery.leader import SharePartitionLeader
+    from strandline_broker.limits import RateLimitedLog
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.share import TopicIdPartition
 
@@ -53,11 +59,10 @@ class SessionPartition:
         """Start using a share partition."""
         self.leader, self.number = leader, leader.add_session()
 
-    def detach(self, releasing_member_id: str | None = None) -> None:
-        """Stop using the share partition, and release the records of the given member."""
+    def detach(self, releasing_member_id: str | None = None) -> int:
+        """Stop using the share partition. Release the records of the given member, and return their number."""
         leader, self.leader = self.leader, None
-        if leader is not None:
-            leader.remove_session(releasing_member_id)
+        return leader.remove_session(releasing_member_id) if leader is not None else 0
 
 
 class ShareSession:
@@ -87,7 +92,8 @@ class ShareSession:
 class ShareSessions:
     """The share sessions of one broker."""
 
-    def __init__(self, max_sessions: int) -> None:
+    def __init__(self, max_sessions: int, log: RateLimitedLog) -> None:
+        self._log = log
         self._max_sessions = max_sessions
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._by_connection: dict[Connection, dict[ShareSession, None]] = {}
@@ -102,7 +108,7 @@ class ShareSessions:
         """Open a session in place of the member's earlier one. Raises KafkaError."""
         former = self._find(group_id, member_id, connection)
         if former is not None:
-            self._remove(former, release=False)
+            self._remove(former, "the member opened a new one", release=False)
         if len(self._sessions) >= self._max_sessions:
             raise LimitReached(
                 "share_sessions",
@@ -120,6 +126,8 @@ class ShareSessions:
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "Only ShareFetch opens a share session.")
         session = self._find(group_id, member_id, connection)
         if session is None:
+            text = f"share group {quoted(group_id)}: member {quoted(member_id)} uses a session that does not exist"
+            self._log.log(logging.INFO, "session-not-found", f"{text}, on {connection}")
             raise KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND)
         if epoch not in (session.next_epoch, FINAL_EPOCH):
             raise KafkaError(
@@ -128,11 +136,14 @@ class ShareSessions:
             )
         session.next_epoch = session.next_epoch % _MAX_EPOCH + 1
         session.request_count += 1
+        return session
+
+    def move(self, session: ShareSession, connection: Connection) -> None:
+        """Make a session end with the connection on which its member fetches now."""
         if session.connection is not connection:
             self._unbind(session)
             session.connection = connection
             self._by_connection.setdefault(connection, {})[session] = None
-        return session
 
     def _find(self, group_id: str, member_id: str, connection: Connection) -> ShareSession | None:
         """Return a member's session, if any. Raises KafkaError unless the connection may hold that session."""
@@ -163,7 +174,7 @@ class ShareSessions:
                 self._partition_count >= MAX_SESSION_PARTITIONS
                 or len(partitions) >= MAX_PARTITIONS_PER_SESSION
             ):
-                self.close(session)
+                self.close(session, "it reached the limit on partitions")
                 raise LimitReached(
                     "share_session_partitions",
                     ErrorCode.SHARE_SESSION_LIMIT_REACHED,
@@ -177,23 +188,25 @@ class ShareSessions:
                 self._partition_count -= 1
                 entry.detach()
 
-    def close(self, session: ShareSession) -> None:
+    def close(self, session: ShareSession, reason: str) -> None:
         """End a session and release its member's records."""
-        self._remove(session, release=True)
+        self._remove(session, reason, release=True)
 
     def connection_lost(self, connection: Connection) -> None:
         """End the sessions of a closed connection."""
         for session in tuple(self._by_connection.get(connection, ())):
-            self.close(session)
+            self.close(session, f"{connection} was closed")
 
-    def _remove(self, session: ShareSession, *, release: bool) -> None:
+    def _remove(self, session: ShareSession, reason: str, *, release: bool) -> None:
         del self._sessions[session.group_id, session.member_id]
         self._unbind(session)
         session.request_count += 1
         self._partition_count -= len(session.partitions)
-        for entry in session.partitions.values():
-            entry.detach(session.member_id if release else None)
+        member_id = session.member_id
+        released = sum(entry.detach(member_id if release else None) for entry in session.partitions.values())
         session.partitions.clear()
+        text = f"share group {quoted(session.group_id)}: the session of member {quoted(member_id)} ends, because {reason}"
+        self._log.log(logging.INFO, "session-end", f"{text}; {released} records are released")
 
     def _unbind(self, session: ShareSession) -> None:
         sessions = self._by_connection[session.connection]

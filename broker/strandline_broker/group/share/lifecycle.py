@@ -55,13 +55,19 @@ def has_pending(group: ShareGroup) -> bool:
 
 
 def pending_initializations(group: ShareGroup) -> set[TopicIdPartition]:
-    """Return the partitions that are subscribed or were left unfinished, unless their topic's state is being deleted."""
+    """Return the partitions that are subscribed, were added to a topic with state, or were left unfinished.
+
+    Added partitions need no member, so the lag and the snapshots of a stopped group include them.
+    """
     wanted = dict(group.unready())
     for topic_id, topic in group.state_topics.items():
         if topic.deleting:
             wanted.pop(topic_id, None)
-        elif topic.initializing and topic_id in group.cluster.by_id:
-            wanted[topic_id] = topic.initializing.union(wanted.get(topic_id, ()))
+        elif (current := group.cluster.by_id.get(topic_id)) is not None and (
+            topic.initializing or len(topic.initialized) < current.partition_count
+        ):
+            added = set(range(topic.partition_count, current.partition_count)) - topic.initialized
+            wanted[topic_id] = topic.initializing.union(added, wanted.get(topic_id, ()))
     return {(topic_id, index) for topic_id, indexes in wanted.items() for index in indexes}
 
 
@@ -206,15 +212,18 @@ def initialized_partitions(group: ShareGroup) -> list[NamedPartition]:
 def restored_records(
     group: ShareGroup, partitions: Iterable[NamedPartition]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of an empty group whose state for `partitions` is restored from the bucket."""
+    """Yield the records of an empty group whose state for `partitions` is restored from the bucket.
+
+    The bucket does not say which of the other partitions were added later. All of them count as added and start at offset
+    0, because `share.auto.offset.reset` could skip records that were waiting.
+    """
     by_topic: dict[tuple[bytes, str], set[int]] = {}
     for name, topic_id, index in partitions:
         by_topic.setdefault((topic_id.bytes, name), set()).add(index)
     topics = {}
     for (key, name), indexes in by_topic.items():
-        current = group.cluster.by_id.get(key)
-        count = max(indexes) + 1 if current is None else current.partition_count
-        topics[key] = StateTopic(name, count, initialized=frozenset(indexes))
+        first_missing = min(set(range(len(indexes) + 1)) - indexes)
+        topics[key] = StateTopic(name, first_missing, initialized=frozenset(indexes))
     for part, value in ((Part.EPOCH, GroupEpoch()), (Part.STATE_TOPICS, topics)):
         record_key, data = group.encode(part, "", value)
         assert data is not None
