@@ -232,26 +232,21 @@ def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Nam
     )
     records = {name for name in listing.sizes if isinstance(name, ManifestName | ClaimName)}
     # Objects are collected once the manifests of lower epochs are gone.
-    due = set(uncollected(leader, tuple(listing.sizes)))
-    due.update(uncollected(leader, tuple(name for name in listing.sizes if name not in records)))
     needed = set(named)
+    due = set(uncollected(leader, tuple(listing.sizes), needed))
+    due.update(uncollected(leader, tuple(name for name in listing.sizes if name not in records), needed))
     found = []
     for name, size in listing.sizes.items():
         if name in due and name not in needed:
             found.append(Leftover(name, size))
         elif isinstance(name, SegmentName | PageName) and name not in needed:
-            found.append(Leftover(name, size, _deletion_blocker(name, epoch)))
+            blocker = f"the leader of epoch {name.leader_epoch} to finish its uploads, because it may still publish it"
+            found.append(Leftover(name, size, blocker))
         elif isinstance(name, ManifestName) and name < manifest.name:
             found.append(
                 Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
             )
     return found
-
-
-def _deletion_blocker(name: SegmentName | PageName, epoch: int) -> str:
-    if name.leader_epoch >= epoch:
-        return f"a leader of a later epoch than {name.leader_epoch}, because that epoch may still publish it"
-    return "retention to load the manifest pages, because a scrub does not read them"
 
 
 async def report_leftovers(

@@ -25,7 +25,7 @@ The *draft* is the content of the next manifest. It is private to the leader unt
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import TypeAlias
@@ -93,7 +93,7 @@ from strandline_tiered.protocol_rules import RULES, Rules
 from strandline_tiered.replacement import Replacement, rewrite_starts
 
 MAX_CONDEMNED = 8000
-"""Maximum number of names queued for deletion. Further objects are left to the scrub of a later epoch."""
+"""Maximum number of names queued for deletion. Further objects are left to a scrub."""
 
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
@@ -302,8 +302,8 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             state.confirming is not None and name == state.confirming.name
         ):
             return _successor_checked(state, names, context)
-        case Listed(ListAll(), names) if state.is_scrubbing:
-            return _scrubbed(state, names, context)
+        case Listed(ListAll(), names, paged) if state.is_scrubbing:
+            return _scrubbed(state, names, paged, context)
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
             if manifest.name != name:
                 return _stuck(state, f"{name} contains the manifest {manifest.name}")
@@ -802,25 +802,28 @@ def _scrub(state: ArchiverState, context: Context) -> Step:
     return replace(state, is_scrubbing=True), (ListAll(),)
 
 
-def _scrubbed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
+def _scrubbed(
+    state: ArchiverState, names: tuple[Name, ...], paged: Collection[Name], context: Context
+) -> Step:
     """Condemn unreferenced objects. The listing followed a manifest of this epoch, so it is also a successor check."""
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
     state = replace(state, is_scrubbing=False)
-    condemned = uncollected(state, names, context.rules)
+    condemned = uncollected(state, names, paged, context.rules)
     already = {*state.condemned, *state.deleting}
     new = [name for name in condemned if name not in already]
     return replace(state, condemned=(*state.condemned, *new)[:MAX_CONDEMNED]), ()
 
 
-def uncollected(state: ArchiverState, names: tuple[Name, ...], rules: Rules = RULES) -> tuple[Name, ...]:
-    """Return the manifests, claims, segments and pages of lower epochs that a scrub of this listing deletes.
+def uncollected(
+    state: ArchiverState, names: tuple[Name, ...], paged: Collection[Name] = (), rules: Rules = RULES
+) -> tuple[Name, ...]:
+    """Return the manifests, claims, segments and pages that a scrub of this listing deletes.
 
-    Older manifests are deleted first. Segments and pages are deleted only when no older manifest that could reference
-    them remains. The scrub does not load pages, so it keeps all segments below the end of the last referenced page.
+    Older manifests are deleted first. Segments and pages are deleted only when no manifest of a lower epoch remains.
+    `paged` holds the pages that the scrub has read and the objects of their entries. Any other page may reference any
+    segment below its end, so these segments are kept.
     """
-    published = state.published
-    assert published is not None
     records = [
         name
         for name in names
@@ -828,23 +831,39 @@ def uncollected(state: ArchiverState, names: tuple[Name, ...], rules: Rules = RU
     ]
     if any(isinstance(name, ManifestName) for name in records):
         return tuple(records)
-    referenced: set[Name] = set()
-    hidden_below = 0
-    for manifest in (state.draft, state.published, state.writing):
-        for part in manifest.parts if manifest is not None else ():
-            referenced.add(part.name)
-            if isinstance(part, PageRef):
-                hidden_below = max(hidden_below, part.end_offset)
+    manifests = (state.draft, state.published, state.writing, state.confirmed)
+    parts = [*state.retired_pages, *(part for manifest in manifests if manifest for part in manifest.parts)]
+    # Garbage waits for its own confirmation, because the listing may be older than the manifest that dropped it.
+    kept = {*paged, *(part.name for part in parts), *(item.name for item in state.garbage)}
+    unread = [part for part in parts if isinstance(part, PageRef) and part.name not in paged]
+    hidden_below = max((page.end_offset for page in unread), default=0)
+    is_settled = _is_settled(state)
+
+    def is_unused(name: Name) -> bool:
+        if isinstance(name, ManifestName):
+            return state.confirmed is not None and name < state.confirmed.name
+        return isinstance(name, PageName) or (
+            isinstance(name, SegmentName) and name.base_offset >= hidden_below
+        )
+
     objects = [
         name
         for name in names
-        if rules.is_collectable(name.leader_epoch, state.leader_epoch)
-        and name not in referenced
+        if name not in kept
+        and is_unused(name)
         and (
-            isinstance(name, PageName) or (isinstance(name, SegmentName) and name.base_offset >= hidden_below)
+            rules.is_collectable(name.leader_epoch, state.leader_epoch)
+            or (is_settled and name.leader_epoch == state.leader_epoch)
         )
     ]
     return (*records, *objects)
+
+
+def _is_settled(state: ArchiverState) -> bool:
+    """Whether the confirmed manifest references every object that this leader has stored and may still publish."""
+    is_storing = bool(state.uploads or state.append or state.rewrite or state.is_spilling)
+    is_confirmed = state.confirmed is not None and state.confirmed.name.sequence == state.sequence
+    return is_confirmed and not is_storing and not state.is_dirty
 
 
 def _with_garbage(state: ArchiverState, names: Sequence[Name], rules: Rules) -> ArchiverState:

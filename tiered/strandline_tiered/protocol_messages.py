@@ -216,10 +216,14 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """The result of a listing, without unrecognized keys."""
+    """The result of a listing, without unrecognized keys.
+
+    After `ListAll`, `paged` holds the names of the manifest's readable pages and of the objects that they reference.
+    """
 
     effect: ListManifests | CheckSuccessor | ListAll
     names: tuple[Name, ...]
+    paged: frozenset[Name] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,7 @@ def unreferenced_from(sequence: int) -> int:
 
 
 def is_collectable(name_epoch: int, leader_epoch: int) -> bool:
-    """Whether an unreferenced object may be deleted. An object of the current epoch may still be published."""
+    """Whether an unreferenced object may be deleted. An object of the current epoch may be about to be published."""
     return name_epoch < leader_epoch
 
 

@@ -489,7 +489,7 @@ class Archiver:
         manifest = self.state.published
         event = await self._bucket.execute(effect)
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
-            await self._find_losses(manifest, event.names)
+            event = Listed(effect, event.names, await self._find_losses(manifest, event.names))
         if isinstance(event, Deleted):
             for name in event.names:
                 self._reader.segments.forget(self.keys.key(name))
@@ -614,16 +614,18 @@ class Archiver:
         if isinstance(event, Listed) and manifest is not None:
             await self._find_losses(manifest, event.names)
 
-    async def _find_losses(self, manifest: Manifest, names: tuple[Name, ...]) -> None:
-        """Find the objects that a manifest references but a later listing lacks, unless there is a successor."""
+    async def _find_losses(self, manifest: Manifest, names: tuple[Name, ...]) -> frozenset[Name]:
+        """Find the objects that a manifest references but a later listing lacks, and return `Listed.paged`."""
         if RULES.shows_successor(names, self.leader_epoch):
-            return
+            return frozenset()
+        paged: set[Name] = set()
         present = frozenset(names)
         expanded: dict[Name, tuple[Part, ...]] = {}
         for part in manifest.parts:
             if isinstance(part, PageRef) and part.name in present:
                 try:
                     expanded[part.name] = await self._reader.page(part.key(self.keys), part)
+                    paged.update((part.name, *(entry.name for entry in expanded[part.name])))
                 except (ObjectStoreError, FormatError) as error:
                     logger.info(
                         "%r: cannot check for lost objects in %s: %s", self.partition, part.name, error
@@ -632,11 +634,12 @@ class Archiver:
                 expanded[part.name] = (part,)
         published = self.state.published
         if self._has_ended or published is None:
-            return
+            return frozenset()
         # Ignore the parts that were removed, replaced or unspilled in the meantime, because their deletion is legitimate.
         parts = [entry for part in published.parts for entry in expanded.get(part.name, ())]
         self._has_rewritten_losses = self._has_rewritten_losses and self.state.rewrite is not None
         self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
+        return frozenset(paged)
 
     def _set_losses(self, losses: tuple[Loss, ...]) -> None:
         """Publish the current losses to readers, and log any change."""

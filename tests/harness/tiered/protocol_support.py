@@ -10,7 +10,7 @@ from tests.harness.tiered.manifest_support import NOW_MS, TOPIC_ID
 
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, Entry, Manifest
+from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import load_page, make_page
 from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
 from strandline_tiered.protocol_messages import (
@@ -132,7 +132,7 @@ class Leader:
                 names = [name for name in self.bucket if isinstance(name, ManifestName | ClaimName)]
                 return Listed(effect, tuple(name for name in names if name.leader_epoch > self.epoch))
             case ListAll():
-                return Listed(effect, tuple(self.bucket))
+                return Listed(effect, tuple(self.bucket), self._paged())
             case ReadManifest(manifest_name):
                 found = self.bucket.get(manifest_name)
                 return ManifestRead(manifest_name, found) if isinstance(found, Manifest) else NotFound(effect)
@@ -156,6 +156,13 @@ class Leader:
                 return Deleted(names)
             case _:
                 return None
+
+    def _paged(self) -> frozenset[Name]:
+        names: set[Name] = set()
+        for part in self.truth.parts:
+            if isinstance(part, PageRef) and isinstance(stored := self.bucket.get(part.name), bytes):
+                names.update((part.name, *(entry.name for entry in load_page(part, stored))))
+        return frozenset(names)
 
     def uploaded(self, effect: Upload) -> SegmentUploaded:
         """Execute an upload."""

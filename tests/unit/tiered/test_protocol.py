@@ -7,7 +7,7 @@ import pytest
 from tests.harness.tiered.manifest_support import TOPIC_ID, entry, manifest_of
 from tests.harness.tiered.protocol_support import Leader, log_of, successor
 
-from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
+from strandline_tiered.keys import ClaimName, ManifestName, PageName, SegmentName
 from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, PageRef
 from strandline_tiered.protocol import ArchiverPhase, may_append
 from strandline_tiered.protocol_messages import (
@@ -470,7 +470,7 @@ def test_a_failed_page_is_stored_again() -> None:
 # -- scrub --
 
 
-def test_a_scrub_collects_only_what_lower_epochs_left() -> None:
+def test_a_scrub_collects_older_manifests_first_and_nothing_of_a_higher_epoch() -> None:
     leader = successor(tiered(30))
     leader.run()
     orphans = [SegmentName(0, epoch, UUID(int=99)) for epoch in (5, 6, 7)]
@@ -482,8 +482,49 @@ def test_a_scrub_collects_only_what_lower_epochs_left() -> None:
     leader.hear(ScrubDue())
     leader.run()
     left = {name for name in leader.bucket if isinstance(name, SegmentName)}
-    assert left == {*orphans[1:], *(part.name for part in leader.truth.parts)}
+    assert left == {orphans[2], *(part.name for part in leader.truth.parts)}
     assert ClaimName(6) in leader.bucket
+
+
+def test_a_scrub_keeps_the_objects_of_its_epoch_during_an_upload() -> None:
+    leader = tiered(10)
+    leader.grow(20)
+    finished = leader.uploaded(leader.take(Upload))
+    leader.hear(ScrubDue())
+    leader.run()
+    assert finished.entry.name in leader.bucket
+
+
+@pytest.mark.parametrize("is_page_readable", [True, False])
+def test_a_scrub_collects_deleted_records_below_a_readable_page(is_page_readable: bool) -> None:
+    former = Leader(local=log_of(100), tail_entries=2, page_entries=2)
+    former.run()
+    expired = former.truth.parts[0].name
+    former.hear(RaiseLogStart(10))
+    former.run()
+    former.bucket[expired] = b"its deletion failed"
+    pages = [name for name in former.bucket if isinstance(name, PageName)]
+    if not is_page_readable:
+        del former.bucket[pages[-1]]
+    segments = {name for name in former.bucket if isinstance(name, SegmentName)}
+    leader = successor(former)
+    for _ in range(3):
+        leader.run()
+        leader.hear(ScrubDue())
+    assert segments - set(leader.bucket) == ({expired} if is_page_readable else set())
+
+
+def test_a_scrub_keeps_objects_that_a_manifest_dropped_after_the_listing() -> None:
+    leader = successor(tiered(20))
+    for _ in range(2):
+        leader.hear(ScrubDue())
+        leader.run()
+    leader.hear(ScrubDue())
+    listed = Listed(leader.take(ListAll), tuple(leader.bucket))
+    leader.hear(RaiseLogStart(10))
+    leader.answer(PutManifest)
+    leader.hear(listed)
+    assert not leader.waits_for(Delete)
 
 
 def test_a_scrub_needs_a_manifest_of_its_own() -> None:

@@ -52,14 +52,12 @@ def test_leftovers_of_lower_epochs_can_be_collected() -> None:
 def test_objects_that_may_still_be_published_are_deferred() -> None:
     own, later = SegmentName(60, 4, UUID(int=7)), SegmentName(60, 6, UUID(int=8))
     found = look(own, later, ClaimName(6), ManifestName(4, 3))
-    assert "a later epoch than 4" in found[own].waits_for
-    assert "a later epoch than 6" in found[later].waits_for
+    assert "the leader of epoch 4" in found[own].waits_for
+    assert "the leader of epoch 6" in found[later].waits_for
     assert "which deletes its own older manifests" in found[ManifestName(4, 3)].waits_for
     assert ClaimName(6) not in found
 
 
-def test_below_a_page_segments_are_hidden_from_a_scrub() -> None:
-    hidden, behind = SegmentName(10, 3, UUID(int=7)), SegmentName(45, 3, UUID(int=8))
-    found = look(hidden, behind, paged=2)
-    assert "manifest pages" in found[hidden].waits_for
-    assert found[behind].waits_for == ""
+def test_segments_below_a_page_can_be_collected() -> None:
+    below = SegmentName(10, 3, UUID(int=7))
+    assert look(below, paged=2)[below].waits_for == ""
