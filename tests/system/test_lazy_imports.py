@@ -64,8 +64,10 @@ def token_file(tmp_path):
             },
             id="client-commands",
         ),
-        pytest.param(f"import {CLI}.dev", {"asyncio", "orjson", "rich", "sqlite3"}, id="dev-command"),
-        pytest.param(f"import {CLI}.broker", {"kopf"}, id="broker-command"),
+        pytest.param(
+            f"from {CLI}.dev import dev", {"asyncio", "orjson", "rich", "sqlite3"}, id="dev-command"
+        ),
+        pytest.param(f"from {CLI}.broker import broker", {"kopf"}, id="broker-command"),
         pytest.param(
             "from strandline_tiered import open_store, s3_store\nopen_store.open_bucket(sys.argv[1])",
             {"aiobotocore", "botocore"},

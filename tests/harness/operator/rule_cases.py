@@ -1,7 +1,7 @@
 """Objects that the CEL rules of the CRDs accept or reject.
 
-The same table runs against the validator of `strandline dev` and against a real API server. `test_rules` checks that every
-rule has a case, so the two validators must agree.
+The same table runs against the validator of `strandline dev` and against a real API server. `test_cel_rules` checks that
+every rule has a case, so the two validators must agree.
 """
 
 from __future__ import annotations

@@ -184,4 +184,11 @@ def test_unknown_messages_are_unsupported(key: int, version: int) -> None:
 
 
 def test_warming_up_compiles_the_newest_versions() -> None:
+    caches = (cold._request, cold._response)
+    for cache in caches:
+        cache.cache_clear()
     cold.warm_up(KAFKA_RANGES)
+    for cache in caches:
+        for entry in KAFKA_RANGES:
+            cache(entry.key, entry.max_version)
+        assert cache.cache_info().hits == len(KAFKA_RANGES)

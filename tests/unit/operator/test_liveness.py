@@ -1,4 +1,4 @@
-"""Small parts of the controller: liveness, pacing, conditions and durations."""
+"""When the controller counts a broker as down."""
 
 from __future__ import annotations
 
@@ -7,11 +7,8 @@ from typing import Any
 
 import pytest
 
-from strandline_broker.cluster.model import BrokerIdentity, BrokerLease, BrokerPhase, ClusterState, Leaving
-from strandline_operator.controller.conditions import Problem, Reason, conditions, flipped
-from strandline_operator.controller.elections import PAUSE_S, LeaderBalance, expected_brokers
+from strandline_broker.cluster.model import BrokerLease, BrokerPhase
 from strandline_operator.controller.liveness import LivenessTracker
-from strandline_operator.validation.quantity import format_time, parse_duration_ms, parse_time_ms
 
 RUNNING = BrokerLease(0, "a", 5, {}, state=BrokerPhase.RUNNING, cluster="demo", uid="u", resource_version="1")
 
@@ -192,103 +189,3 @@ def test_which_lease_states_count_as_live(change: dict[str, Any], live: list[int
     tracker = LivenessTracker()
     tracker.observe([replace(RUNNING, **change)], 0.0)
     assert ids(tracker, 0.0) == live
-
-
-def test_leaderships_return_after_a_stable_period() -> None:
-    balance = LeaderBalance()
-    zero, one = BrokerIdentity(0, 1, "a"), BrokerIdentity(1, 1, "a")
-    balance.observe([zero], {0, 1}, 0.0)
-    assert balance.wait_s(100.0, 10.0) is None, "a broker is missing"
-    balance.observe([zero, one], {0, 1}, 100.0)
-    balance.observe([zero, one], {0, 1}, 105.0)
-    assert balance.wait_s(105.0, 10.0) == 5.0
-    assert balance.wait_s(110.0, 10.0) == 0.0
-    balance.returned(110.0)
-    assert balance.wait_s(110.0, 10.0) == PAUSE_S
-    balance.observe([zero, one._replace(draining=True)], {0, 1}, 111.0)
-    assert balance.wait_s(200.0, 10.0) is None, "a broker is about to stop"
-    balance.observe([zero, one._replace(incarnation="b")], {0, 1}, 200.0)
-    assert balance.wait_s(205.0, 10.0) == 5.0
-    balance.observe(
-        [zero, one._replace(incarnation="c")], {0, 1}, 206.0
-    )  # a restart that nobody saw otherwise
-    assert balance.wait_s(210.0, 10.0) == 6.0
-    balance.observe([zero, one._replace(incarnation="c")], {0, 1, 2}, 220.0)
-    assert balance.wait_s(300.0, 10.0) is None, "the Cluster grew, and the new broker does not run"
-
-
-def test_leaderships_do_not_wait_for_brokers_that_leave_or_never_ran() -> None:
-    state = ClusterState("demo", leaving={2: Leaving(1)})
-    expected = expected_brokers(4, {0, 1, 2}, state)
-    assert expected == {0, 1}, "2 leaves, and no machine has room for 3"
-    balance = LeaderBalance()
-    zero, one, two = (BrokerIdentity(broker_id, 1, "a") for broker_id in range(3))
-    balance.observe([zero, one, two._replace(draining=True)], expected, 0.0)
-    assert balance.wait_s(0.0, 10.0) == 10.0, "its disk may be full for as long as it likes"
-    balance.observe([zero, one], expected, 5.0)
-    assert balance.wait_s(10.0, 10.0) == 0.0
-    assert expected_brokers(4, {0, 1, 2, 3}, None) == {0, 1, 2, 3}
-
-
-def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:
-    found = conditions(problems, ready_message="fine", generation=3, previous=previous, now_ms=now_ms)
-    return {condition["type"]: condition for condition in found}
-
-
-def test_the_transition_time_moves_only_when_the_status_does() -> None:
-    first = make([Problem(Reason.CREATING, "a", own_condition=False)], [], 1_000_000)
-    same = make([Problem(Reason.PARTITIONS_OFFLINE, "b")], list(first.values()), 2_000_000)
-    other = make([], list(same.values()), 3_000_000)
-    assert (
-        first["Ready"]["lastTransitionTime"] == same["Ready"]["lastTransitionTime"] == format_time(1_000_000)
-    )
-    assert other["Ready"]["lastTransitionTime"] == format_time(3_000_000)
-    assert (other["Ready"]["status"], other["Reconciling"]["status"], other["Stalled"]["status"]) == (
-        "True",
-        "False",
-        "False",
-    )
-    assert "PartitionsOffline" in same
-    assert "PartitionsOffline" not in other
-
-
-def test_stalled_wins_over_reconciling() -> None:
-    both = make([Problem(Reason.CREATING, "a"), Problem(Reason.INVALID_CONFIG, "b", stalled=True)], [], 0)
-    assert (both["Stalled"]["status"], both["Reconciling"]["status"]) == ("True", "False")
-    assert both["Ready"]["reason"] == "InvalidConfig"
-
-
-def test_which_status_changes_count_as_a_flip() -> None:
-    ready = {
-        "observedGeneration": 1,
-        "offline": 0,
-        "conditions": [{"type": "Ready", "status": "True", "reason": "Ready"}],
-    }
-    assert not flipped(ready, {**ready, "offline": 3})
-    assert flipped(ready, {**ready, "observedGeneration": 2})
-    assert flipped(ready, {**ready, "conditions": [{"type": "Ready", "status": "False", "reason": "X"}]})
-
-
-@pytest.mark.parametrize(
-    ("text", "ms"),
-    [
-        ("24h", 86_400_000),
-        ("90m", 5_400_000),
-        ("1h30m", 5_400_000),
-        ("7d", 604_800_000),
-        ("0s", 0),
-        ("5ms", 5),
-    ],
-)
-def test_durations(text: str, ms: int) -> None:
-    assert parse_duration_ms(text) == ms
-
-
-@pytest.mark.parametrize("text", ["", "24", "h", "1 h", "-1h", "1h ", "1.5h", "1w"])
-def test_bad_durations(text: str) -> None:
-    with pytest.raises(ValueError, match="not a duration"):
-        parse_duration_ms(text)
-
-
-def test_times_round_trip() -> None:
-    assert parse_time_ms(format_time(1_700_000_000_000)) == 1_700_000_000_000

@@ -1,6 +1,6 @@
 """The CEL rules as `strandline dev` evaluates them.
 
-`tests/kubernetes/test_rules.py` runs the same cases on an API server.
+`tests/kubernetes/test_cel_rules.py` runs the same cases on an API server.
 """
 
 from __future__ import annotations
