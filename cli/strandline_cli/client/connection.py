@@ -521,6 +521,13 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
     }
 
 
+def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
+    """Return whether the user has an operation such as DESCRIBE on the cluster, or the broker does not report it."""
+    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
+    allowed = result_of(future).authorized_operations
+    return allowed is None or operation in {permitted.name for permitted in allowed}
+
+
 def find_topic(admin: AdminClient, name: str) -> Any:
     """Return the TopicDescription of a topic, without auto-creating the topic. Raises ClickException."""
     from confluent_kafka import KafkaError, KafkaException, TopicCollection

@@ -21,7 +21,15 @@ from strandline_cli.client.connection import (
     is_end,
     permitted_topics,
 )
-from strandline_cli.client.positions import Kind, Partition, Position, list_offsets, resolve
+from strandline_cli.client.positions import (
+    Kind,
+    Partition,
+    Position,
+    known_offsets,
+    list_offsets,
+    name_offsets,
+    resolve,
+)
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer
@@ -82,21 +90,30 @@ def _scan(
 
 
 def locate(
-    target: Target, admin: AdminClient, partitions: Collection[Partition], position: Position
+    target: Target,
+    admin: AdminClient,
+    partitions: Collection[Partition],
+    position: Position,
+    on_clamp: Callable[[str], None],
 ) -> dict[Partition, int]:
     """Return the offset of a position in each partition. `-N` is the Nth last record that a consumer can receive.
 
-    Without permission to read a topic, `-N` counts offsets. Raises ClickException.
+    Without permission to read a topic, `-N` counts offsets. For `on_clamp`, see `resolve`. Raises ClickException.
     """
-    offsets = resolve(admin, partitions, position)
+    clamps: list[str] = []
+    offsets = resolve(admin, partitions, position, clamps.append)
+    for message in clamps:
+        on_clamp(message)
     if position.kind is not Kind.OFFSET or position.number >= 0:
         return offsets
     readable = permitted_topics(admin, {topic for topic, _ in offsets}, "READ")
-    first = list_offsets(admin, [part for part in offsets if part[0] in readable], "earliest")
+    first = {part: 0 for part in offsets if part[0] in readable}
+    first |= known_offsets(admin, first, "earliest")
     starts = list_offsets(admin, first, "latest", committed=target.reads_committed)
     missing = dict.fromkeys(starts, -position.number)
     window = -position.number
     found: dict[Partition, deque[int]] = {}
+    exhausted: dict[Partition, int] = {}
 
     def visit(partition: Partition, offset: int, _size: int) -> bool:
         found[partition].append(offset)
@@ -110,8 +127,15 @@ def locate(
             for part in _scan(consumer, ranges, visit, RECORD_TIMEOUT_S):
                 missing[part] -= len(found[part])
                 starts[part] = ranges[part].start if missing[part] else found[part][0]
-            missing = {part: count for part, count in missing.items() if count and starts[part] > first[part]}
+            exhausted |= {
+                part: first[part] for part in missing if missing[part] and starts[part] <= first[part]
+            }
+            missing = {part: count for part, count in missing.items() if count and part not in exhausted}
             window = max(2 * window, _MIN_WINDOW)
+    if exhausted and not clamps:
+        on_clamp(
+            f"there are fewer than {-position.number} records, so the first offset is used: {name_offsets(exhausted)}"
+        )
     return offsets | starts
 
 
@@ -123,13 +147,14 @@ def lags(
 ) -> dict[tuple[Partition, int], int]:
     """Return the number of records from each (partition, offset) to the partition's end. Raises ClickException.
 
-    A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read.
+    A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read, or
+    in a partition whose earliest offset is unknown.
     """
     result = {(partition, offset): 0 for partition, offset in positions if partition in ends}
     lagging = [(partition, offset) for partition, offset in result if offset < ends[partition]]
-    first = list_offsets(admin, {partition for partition, _ in lagging}, "earliest")
+    first = known_offsets(admin, {partition for partition, _ in lagging}, "earliest")
     readable = permitted_topics(admin, {topic for topic, _ in first}, "READ")
-    stable = list_offsets(
+    stable = known_offsets(
         admin, [partition for partition in first if partition[0] in readable], "latest", committed=True
     )
     starts = {(partition, offset): max(offset, first.get(partition, 0)) for partition, offset in lagging}

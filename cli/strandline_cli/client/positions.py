@@ -4,24 +4,39 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable
-from concurrent.futures import wait
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future, wait
 from dataclasses import dataclass
-from datetime import datetime, time
+from datetime import UTC, datetime, time, tzinfo
 from enum import Enum
 from time import time_ns
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import click
 
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
-from strandline_operator.validation.quantity import parse_duration_ms
+from strandline_cli.output import warn
+from strandline_operator.validation.quantity import format_time, parse_duration_ms
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Partition = tuple[str, int]
 """Topic name and partition number."""
+OffsetQuery = Literal["earliest", "latest"] | int
+"""One end of a partition, or a timestamp in milliseconds."""
+
+_VIEW_TIMEOUT_S: Final = 10.0
+"""A view must not wait long for one partition, because people use it to find out what is wrong."""
+_NAMED_PARTITIONS: Final = 5
+# The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
+_NS_PER_UNIT_BY_DIGITS: Final = {10: 10**9, 13: 10**6, 16: 10**3, 19: 1}
+_EPOCH_MS_FROM_2001_TO_2100: Final = range(10**12, 4_102_444_800_000)
+# The durations that Java accepts. They have no months or years, whose lengths vary.
+_ISO_DURATION: Final = re.compile(
+    r"p(?=.*\d)(?:(\d{1,9})d)?(?:t(?=\d)(?:(\d{1,9})h)?(?:(\d{1,9})m)?(?:(\d{1,12}(?:[.,]\d{1,9})?)s)?)?",
+    re.ASCII,
+)
 
 _WORDS = {
     "beginning": "beginning",
@@ -42,44 +57,80 @@ class Kind(Enum):
     BEGINNING = "beginning"
     END = "end"
     OFFSET = "offset"
+    KAFKA_OFFSET = "kafka offset"
+    """Kafka's `--to-offset`, which is an offset even if it is negative or looks like a time."""
     TIME = "time"
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A position in each partition. `number` is an offset (from the end if negative) or a timestamp in milliseconds."""
+    """A position in each partition."""
 
     kind: Kind
     number: int = 0
+    """An offset, a negative number of records from the end, or a timestamp in milliseconds."""
 
 
-def parse(text: str, now_ms: int) -> Position:
-    """Parse a position. A time without a zone is local time, and a time without a date is today. Raises ValueError."""
+def parse(text: str, now_ms: int, zone: tzinfo | None = None) -> Position:
+    """Parse a position. Raises ValueError.
+
+    A time without a zone is in `zone`, or else in local time. A time without a date is today.
+    """
     word = text.strip().lower()
     if word in _WORDS:
         return Position(Kind(_WORDS[word]))
     if word == "json":
         raise ValueError("for JSON, use --json")
-    if re.fullmatch(r"-?\d{1,18}", word, re.ASCII):
+    if re.fullmatch(r"-?\d{1,19}", word, re.ASCII):
         return Position(Kind.OFFSET, int(word))
-    if re.fullmatch(r"@\d{1,15}", word, re.ASCII):
-        return Position(Kind.TIME, int(word[1:]))
+    if re.fullmatch(r"@(\d{1,16}|\d{19})", word, re.ASCII):
+        return Position(Kind.TIME, _epoch_ms(int(word[1:])) or int(word[1:]))
     try:
         # ListOffsets gives negative timestamps special meanings. East of Greenwich, even 1970-01-01 is negative.
-        return Position(Kind.TIME, max(_timestamp_ms(text.strip(), now_ms), 0))
+        return Position(Kind.TIME, max(_timestamp_ms(text.strip(), now_ms, zone), 0))
     except (ValueError, OverflowError):
         raise ValueError(f"{text!r} is not a valid position: {_USAGE}") from None
 
 
-def _timestamp_ms(text: str, now_ms: int) -> int:
+def parse_kafka_offset(text: str, now_ms: int) -> Position:
+    """Parse Kafka's `--to-offset`. Raises ValueError."""
+    position = parse(text, now_ms)
+    return Position(Kind.KAFKA_OFFSET, position.number) if position.kind is Kind.OFFSET else position
+
+
+def parse_kafka_time(text: str, now_ms: int) -> Position:
+    """Parse Kafka's `--to-datetime` or `--by-duration`. The default zone is UTC. Raises ValueError."""
+    position = number_as_time(parse(text, now_ms, UTC))
+    if position.kind is Kind.OFFSET:
+        raise ValueError(
+            f"{text!r} is neither a time such as 2026-12-24T18:00:00.000 nor a duration such as PT12H"
+        )
+    return position
+
+
+def number_as_time(position: Position) -> Position:
+    """Return an offset that has the digits of a time since 1970 as that time, as rpk reads it. Others are unchanged."""
+    epoch_ms = _epoch_ms(position.number) if position.kind is Kind.OFFSET else None
+    return position if epoch_ms is None else Position(Kind.TIME, epoch_ms)
+
+
+def _epoch_ms(number: int) -> int | None:
+    ns_per_unit = _NS_PER_UNIT_BY_DIGITS.get(len(str(number))) if number > 0 else None
+    return None if ns_per_unit is None else number * ns_per_unit // 10**6
+
+
+def _timestamp_ms(text: str, now_ms: int, zone: tzinfo | None) -> int:
     with contextlib.suppress(ValueError):
         return now_ms - parse_duration_ms(text.lower())
+    if duration := _ISO_DURATION.fullmatch(text.lower()):
+        days, hours, minutes, seconds = (float(part.replace(",", ".")) for part in duration.groups("0"))
+        return now_ms - round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
     if re.match(r"\d\d?:", text):
         clock = time.fromisoformat(text if text[2:3] == ":" else f"0{text}")
-        moment = datetime.combine(datetime.fromtimestamp(now_ms / 1000, clock.tzinfo), clock)
+        moment = datetime.combine(datetime.fromtimestamp(now_ms / 1000, clock.tzinfo or zone), clock)
     else:
         moment = datetime.fromisoformat(text)
-    return round(moment.timestamp() * 1000)
+    return round(moment.replace(tzinfo=moment.tzinfo or zone).timestamp() * 1000)
 
 
 class PositionType(click.ParamType[Position]):
@@ -87,65 +138,156 @@ class PositionType(click.ParamType[Position]):
 
     name = "position"
 
+    def __init__(self, parser: Callable[[str, int], Position] = parse) -> None:
+        self._parse = parser
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Position:
         """Parse the option's value."""
         if isinstance(value, Position):
             return value
+        if re.fullmatch(r"\s*\d+M\s*", value):
+            warn(f"{value} means minutes, not months; write days instead, as in 30d")
         try:
-            return parse(value, time_ns() // 1_000_000)
+            return self._parse(value, time_ns() // 1_000_000)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 
 
 def list_offsets(
-    admin: AdminClient,
-    partitions: Iterable[Partition],
-    at: Literal["earliest", "latest"] | int,
-    *,
-    committed: bool = False,
-    timeout_s: float = TIMEOUT_S,
+    admin: AdminClient, partitions: Iterable[Partition], at: OffsetQuery, *, committed: bool = False
 ) -> dict[Partition, int]:
     """Return each partition's earliest or latest offset, or its offset for a timestamp (-1 if all records are older).
 
     With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted. Raises
     ClickException.
     """
-    from confluent_kafka import IsolationLevel, KafkaError, TopicPartition
+    from confluent_kafka import KafkaError
+
+    futures = _request_offsets(admin, [list(partitions)], at, TIMEOUT_S, committed=committed)
+    if not all(future.done() for future in futures.values()):
+        raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s")
+    found = {}
+    for (topic, number), future in futures.items():
+        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
+            try:
+                found[topic, number] = result_of(future).offset
+            except click.ClickException as error:
+                raise type(error)(f"{topic}-{number}: {error.message}") from None
+    return found
+
+
+def known_offsets(
+    admin: AdminClient,
+    partitions: Iterable[Partition],
+    at: OffsetQuery,
+    *,
+    committed: bool = False,
+    timeout_s: float = _VIEW_TIMEOUT_S,
+) -> dict[Partition, int]:
+    """Like `list_offsets`, but omit each partition that fails, so that a view can still show the others.
+
+    For example, the leader of a tiered partition does not know the earliest offset until it has read the bucket.
+    """
+    from confluent_kafka import KafkaException
+
+    def query(batches: Iterable[Sequence[Partition]]) -> dict[Partition, Future[Any]]:
+        return _request_offsets(admin, batches, at, timeout_s, committed=committed)
+
+    wanted = list(partitions)
+    futures = query([wanted])
+    if len(wanted) > 1 and all(map(_has_timed_out, futures.values())):
+        # One stalled leader fails the whole call, so repeat the call separately for each leader.
+        by_leader: dict[int, list[Partition]] = {}
+        with contextlib.suppress(KafkaException):
+            topics = admin.list_topics(timeout=timeout_s).topics
+            for topic, number in wanted:
+                if topic in topics and number in topics[topic].partitions:
+                    by_leader.setdefault(topics[topic].partitions[number].leader, []).append((topic, number))
+        futures = query(by_leader.values()) if len(by_leader) > 1 else {}
+    return {
+        partition: future.result().offset
+        for partition, future in futures.items()
+        if future.done() and future.exception() is None
+    }
+
+
+def _has_timed_out(future: Future[Any]) -> bool:
+    from confluent_kafka import KafkaError
+
+    return not future.done() or is_error(future, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
+
+
+def _request_offsets(
+    admin: AdminClient,
+    batches: Iterable[Sequence[Partition]],
+    at: OffsetQuery,
+    timeout_s: float,
+    *,
+    committed: bool,
+) -> dict[Partition, Future[Any]]:
+    """Make one call for each batch, and wait for all results or the timeout."""
+    from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
     named: Any = OffsetSpec
     spec = named.for_timestamp(at) if isinstance(at, int) else getattr(named, at)()
-    requests = {TopicPartition(topic, number): spec for topic, number in partitions}
     isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
-    found = (
-        admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s) if requests else {}
-    )
+    futures: dict[Partition, Future[Any]] = {}
+    for batch in filter(None, batches):
+        requests = {TopicPartition(*partition): spec for partition in batch}
+        found = admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s)
+        futures |= {(partition.topic, partition.partition): future for partition, future in found.items()}
     # librdkafka may exceed its timeout while it waits for a leader.
-    if wait(found.values(), timeout_s + 1).not_done:
-        raise NoResponseError(f"no response within {timeout_s:.0f} s")
-    return {
-        (partition.topic, partition.partition): result_of(future).offset
-        for partition, future in found.items()
-        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION)
-    }
+    wait(futures.values(), timeout_s + 1)
+    return futures
 
 
-def resolve(admin: AdminClient, partitions: Iterable[Partition], position: Position) -> dict[Partition, int]:
-    """Return the offset of a position in each partition, clamped to the partition's range. Raises ClickException.
+def resolve(
+    admin: AdminClient, partitions: Iterable[Partition], position: Position, on_clamp: Callable[[str], None]
+) -> dict[Partition, int]:
+    """Return the offset of a position in each partition. Raises ClickException.
 
+    A position outside a partition's range becomes the nearest end of the range, and `on_clamp` receives a message about it.
     A negative number counts offsets here; `counting.locate` counts records.
     """
-    wanted = list(partitions)
-    first = list_offsets(admin, wanted, "earliest")
     if position.kind is Kind.BEGINNING:
-        return first
-    ends = list_offsets(admin, first, "latest")
+        return list_offsets(admin, partitions, "earliest")
+    ends = list_offsets(admin, partitions, "latest")
     if position.kind is Kind.END:
         return ends
     if position.kind is Kind.TIME:
-        at = list_offsets(admin, first, position.number)
-        return {partition: offset if offset >= 0 else ends[partition] for partition, offset in at.items()}
-    return {
-        partition: min(max(position.number + (end if position.number < 0 else 0), first[partition]), end)
-        for partition, end in ends.items()
-    }
+        at = list_offsets(admin, ends, position.number)
+        if older := {partition: ends[partition] for partition, offset in at.items() if offset < 0}:
+            on_clamp(f"there is no record at or after that time, so the end is used: {name_offsets(older)}")
+        return at | older
+    if position.kind is Kind.OFFSET:
+        _reject_time(position.number, ends)
+    first = known_offsets(admin, ends, "earliest")
+    is_relative = position.kind is Kind.OFFSET and position.number < 0
+    wanted = {partition: position.number + (end if is_relative else 0) for partition, end in ends.items()}
+    early = {part: first.get(part, 0) for part, offset in wanted.items() if offset < first.get(part, 0)}
+    late = {part: ends[part] for part, offset in wanted.items() if offset > ends[part]}
+    if early:
+        on_clamp(
+            f"{position.number} is before the first offset, which is used instead: {name_offsets(early)}"
+        )
+    if late:
+        on_clamp(f"{position.number} is after the end offset, which is used instead: {name_offsets(late)}")
+    return wanted | early | late
+
+
+def _reject_time(number: int, ends: Mapping[Partition, int]) -> None:
+    """Raise UsageError for a number that is evidently a time. Read as an offset, it would skip every record."""
+    epoch_ms = _epoch_ms(number) or 0
+    if ends and number > max(ends.values()) and epoch_ms in _EPOCH_MS_FROM_2001_TO_2100:
+        raise click.UsageError(
+            f"{number} is after the end offset {max(ends.values())} and looks like the time {format_time(epoch_ms)}; "
+            f"write @{number} for that time, or end for the end"
+        )
+
+
+def name_offsets(offsets: Mapping[Partition, int]) -> str:
+    """Name the first few partitions with their offsets, for a message."""
+    named = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
+    more = f" and {len(named) - _NAMED_PARTITIONS} more" if len(named) > _NAMED_PARTITIONS else ""
+    return ", ".join(named[:_NAMED_PARTITIONS]) + more

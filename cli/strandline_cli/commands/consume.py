@@ -22,6 +22,7 @@ from strandline_cli.client.connection import (
     NoResponseError,
     Option,
     Target,
+    check_name,
     cluster_options,
     explain,
     find_topic,
@@ -32,7 +33,14 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.counting import locate
 from strandline_cli.client.denials import needs
-from strandline_cli.client.positions import Kind, Partition, Position, PositionType, list_offsets
+from strandline_cli.client.positions import (
+    Kind,
+    Partition,
+    Position,
+    PositionType,
+    list_offsets,
+    name_offsets,
+)
 from strandline_cli.output import escape_json, printable, warn
 from strandline_operator.validation.quantity import format_time
 
@@ -42,7 +50,6 @@ if TYPE_CHECKING:
 
 COLUMNS = ("partition", "offset", "time", "key", "headers")
 _POLL_S = 0.2
-_NAMED_PARTITIONS = 5
 # Placeholder partition until the group's first assignment arrives.
 _UNKNOWN = -1
 
@@ -148,12 +155,15 @@ def consume(
     """Read records from a topic up to its current end, or continuously with --follow."""
     if others:
         raise click.UsageError(f"consume reads one topic; unexpected argument {others[0]!r}")
+    check_name("group", group)
     if group and (start or end or from_beginning or partition is not None):
         raise click.UsageError(
             f"a group resumes from its offsets; to move it: strandline groups reset {group} --topic {topic} --to beginning"
         )
     if follow and end:
         raise click.UsageError("--follow and --to cannot be combined; remove one of them")
+    if group and (key is not None or headers):
+        warn(f"group {group} also commits the records that do not match; omit --group to keep its offsets")
     start = start or Position(Kind.BEGINNING)
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
@@ -162,7 +172,7 @@ def consume(
     if partition is not None and partition not in numbers:
         raise click.ClickException(f"{topic} has no partition {partition}, only 0 to {len(numbers) - 1}")
     partitions = [(topic, number) for number in numbers if partition in (None, number)]
-    first = {} if group else locate(target, admin, partitions, start)
+    first = {} if group else _locate(target, admin, partitions, start)
     ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
     if first and start.kind in (Kind.OFFSET, Kind.TIME):
         _note_empty_range(admin, first, {} if follow or blocked else ends)
@@ -192,11 +202,19 @@ def consume(
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def _locate(
+    target: Target, admin: AdminClient, partitions: list[Partition], position: Position
+) -> dict[Partition, int]:
+    # A time or `-10` selects the same records whether or not it is clamped. An offset does not.
+    is_absolute = position.kind is Kind.OFFSET and position.number >= 0
+    return locate(target, admin, partitions, position, warn if is_absolute else lambda _: None)
+
+
 def _ends(
     target: Target, admin: AdminClient, partitions: list[Partition], end: Position
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
     """Return each partition's end offset, and separately the ends that an open transaction has lowered."""
-    ends = locate(target, admin, partitions, end)
+    ends = _locate(target, admin, partitions, end)
     stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
     blocked = {partition: offset for partition, offset in stable.items() if offset < ends[partition]}
     return ends | blocked, blocked
@@ -213,12 +231,8 @@ def _note_empty_range(admin: AdminClient, first: dict[Partition, int], ends: dic
 
 
 def _open_transactions(blocked: dict[Partition, int]) -> str:
-    locations = [
-        f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(blocked.items())
-    ]
-    more = f" and {len(locations) - _NAMED_PARTITIONS} more" if len(locations) > _NAMED_PARTITIONS else ""
     return (
-        f"stopped before an open transaction in {', '.join(locations[:_NAMED_PARTITIONS])}{more}; wait for later records "
+        f"stopped before an open transaction in {name_offsets(blocked)}; wait for later records "
         "with --follow, or read them with --property isolation.level=read_uncommitted"
     )
 

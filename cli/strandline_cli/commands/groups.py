@@ -1,33 +1,29 @@
-"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and resets their offsets."""
+"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and shows their lag."""
 
 from __future__ import annotations
 
-import contextlib
-import sys
+import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
-from strandline_cli.client.admin.groups import DEAD, SHARE, Group, GroupListing, Offsets, no_group
-from strandline_cli.client.admin.python_client import LazyAdmin
+from strandline_cli.client.admin.groups import SHARE, Group, no_group, total_lag
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import (
-    Option,
     Target,
     check_name,
     cluster_options,
-    find_topic,
+    is_permitted_on_cluster,
     names_argument,
     names_of,
     result_of,
 )
-from strandline_cli.client.counting import locate
-from strandline_cli.client.denials import needs
-from strandline_cli.client.positions import Partition, Position, PositionType
+from strandline_cli.client.denials import needs, user_of
+from strandline_cli.commands.group_reset import reset
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
@@ -58,25 +54,26 @@ def groups() -> None:
 @cluster_options
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     """List all groups, or the named groups, with their lag."""
-    _, cluster = _connect(target)
-    known = _listings(cluster)
+    admin, cluster = connect(target)
+    known = cluster.listings()
     for name in names:
         if name not in known:
             raise no_group(name, known)
     chosen = sorted(names or known)
-    described = cluster.describe([known[name] for name in chosen], skip_denied=not names)
-    if denied := len(chosen) - len(described):
-        warn(
-            f"the lag of {plural(denied, 'group')} is omitted, because it needs the permission Describe on the group"
-        )
+    described = cluster.describe([known[name] for name in chosen], skip_failed=not names)
     lags = cluster.topic_lags(described)
+    if omitted := len(chosen) - len(lags):
+        warn(
+            f"the lag of {plural(omitted, 'group')} is omitted, because it needs the permission Describe on the group "
+            "and a response from the group's coordinator"
+        )
     found: list[dict[str, Any]] = [
         {
             "group": name,
             "type": known[name].type,
             "state": known[name].state,
             "topics": list(lags.get(name, ())),
-            "lag": sum(filter(None, lags[name].values())) if name in lags else None,
+            "lag": total_lag(lags[name].values()) if name in lags else None,
         }
         for name in chosen
     ]
@@ -84,7 +81,10 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     if print_object(output, items, (f"group/{name}" for name in chosen)):
         return
     if not found:
-        click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
+        if is_permitted_on_cluster(admin, "DESCRIBE"):
+            click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
+        else:
+            click.echo(printable(f"no groups that {user_of(target.settings)} may describe"), err=True)
         return
     columns = ["GROUP", "STATE", "LAG", "TOPICS"]
     more: dict[str, tuple[str | None, ...]] = {}
@@ -102,6 +102,11 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         for row in found
     ]
     print_table(columns, rows)
+    if unknown := [name for name in lags if None in lags[name].values()]:
+        warn(
+            f"the lag of {plural(len(unknown), 'group')} is unknown in some partitions; for the others, see: "
+            f"strandline groups describe {shlex.quote(min(unknown))}"
+        )
 
 
 @groups.command()
@@ -113,8 +118,8 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
 
     The configs that a group sets come last. If a named group does not exist, the error lists its configs.
     """
-    admin, cluster = _connect(target)
-    listed = names or sorted(_listings(cluster))
+    admin, cluster = connect(target)
+    listed = names or sorted(cluster.listings())
     existing = {name: cluster.get(name) for name in listed}
     configs, omitted = describe_configs(admin, listed)
     found: list[dict[str, Any]] = []
@@ -164,20 +169,6 @@ def _print_share_group(group: dict[str, Any]) -> None:
 def _host(host: str | None) -> str | None:
     """Kafka reports a host in Java's notation, as in `/10.0.0.1`."""
     return host and host.removeprefix("/")
-
-
-def _connect(target: Target) -> tuple[AdminClient, AllGroups]:
-    admin = target.admin()
-    python = click.get_current_context().with_resource(contextlib.closing(LazyAdmin(target)))
-    return admin, AllGroups(target, admin, python)
-
-
-def _listings(cluster: AllGroups) -> dict[str, GroupListing]:
-    """Return the listing of each group by name, and warn about brokers that did not list theirs."""
-    found, errors = cluster.list_consuming()
-    for error in errors:
-        click.echo(f"some groups may be missing: {error}", err=True)
-    return found
 
 
 def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
@@ -258,137 +249,7 @@ def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed
                 warn(f"group {name} does not set {key}{did_you_mean(key, config)}")
 
 
-class _Reset(NamedTuple):
-    """A planned change of a group's offsets. A group that does not exist yet has the state DEAD."""
-
-    group: Group
-    before: Mapping[Partition, int | None]
-    after: Offsets
-
-
-@groups.command()
-@names_argument("group", required=True)
-@click.option(
-    "--topic",
-    "-t",
-    shell_complete=names_of("topics"),
-    help="Only this topic.  [default: all that the group has read]",
-)
-@click.option(
-    "--to",
-    "position",
-    cls=Option,
-    aliases=("--to-offset", "--to-datetime", "--by-duration"),
-    type=PositionType(),
-    metavar="beginning|end|OFFSET|TIME",
-    help="New position of the group; 15m is 15 minutes ago.",
-)
-@click.option("--to-earliest", "position", flag_value="beginning", type=PositionType(), hidden=True)
-@click.option("--to-latest", "position", flag_value="end", type=PositionType(), hidden=True)
-@click.option(
-    "--type",
-    "group_type",
-    type=click.Choice(("consumer", SHARE), case_sensitive=False),
-    help="Type of a group that does not exist yet.  [default: consumer]",
-)
-@click.option("--dry-run", is_flag=True, help="Show what would change, and change nothing.")
-@click.option(
-    "-y",
-    "--yes",
-    cls=Option,
-    aliases=("--execute",),
-    is_flag=True,
-    help="Skip the confirmation prompt that is shown on a terminal.",
-)
-@click.option("--all-topics", is_flag=True, hidden=True)
-@cluster_options
-@needs(group="Read", topic="Read")
-def reset(
-    names: Sequence[str],
-    topic: str | None,
-    position: Position | None,
-    group_type: str | None,
-    dry_run: bool,
-    yes: bool,
-    all_topics: bool,
-    target: Target,
-) -> None:
-    """Reset the committed offsets of consumer groups, or the start offsets of share groups.
-
-    Their consumers must be stopped. With --topic, a group that does not exist is created, so that its first consumer starts
-    at this position.
-    """
-    check_name("topic", topic)
-    if position is None:
-        raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
-    admin, cluster = _connect(target)
-    prompts = not (yes or dry_run) and sys.stdin.isatty()
-    # Validate every group before changing any.
-    planned = []
-    for name in names:
-        group = _group_to_reset(cluster, name, group_type, may_create=topic is not None, dry_run=dry_run)
-        before = {} if group.state == DEAD else cluster.offsets(group)
-        partitions = (
-            [(topic, part.id) for part in find_topic(admin, topic).partitions] if topic else sorted(before)
-        )
-        after = locate(target, admin, partitions, position)
-        if not after:
-            raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
-        planned.append(_Reset(group, before, after))
-    for plan in planned:
-        _warn_about_reset(cluster, plan.group)
-        if prompts:
-            _print_moves(plan, "WOULD BE")
-            verb = "Create" if plan.group.state == DEAD else "Move"
-            click.confirm(f"{verb} group {printable(plan.group.name)}?", abort=True)
-        if not dry_run:
-            cluster.set_offsets(plan.group, plan.after)
-        if not prompts:
-            _print_moves(plan, "WOULD BE" if dry_run else "NOW")
-
-
-def _group_to_reset(
-    cluster: AllGroups, name: str, group_type: str | None, *, may_create: bool, dry_run: bool
-) -> Group:
-    """Return the group, or a DEAD one of the type to create. Raises ClickException if it cannot be reset."""
-    group = cluster.get(name)
-    if group is None:
-        if not may_create:
-            raise click.ClickException(
-                f"{no_group(name, _listings(cluster)).message}, or create it with --topic"
-            )
-        return Group(name, group_type or "consumer", DEAD, None, "", [])
-    actual_type = SHARE if group.type == SHARE else "consumer"
-    if group_type not in (None, actual_type):
-        raise click.ClickException(
-            f"group {name} is a {actual_type} group; omit --type, or choose another name"
-        )
-    if group.members and not dry_run:
-        clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
-        raise click.ClickException(
-            f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
-            "or preview with --dry-run"
-        )
-    return group
-
-
-def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
-    from strandline_operator.validation.schema import did_you_mean
-
-    if group.state == DEAD:
-        suggestion = did_you_mean(group.name, _listings(cluster))
-        warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")
-    elif group.type == SHARE:
-        warn(
-            f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions"
-        )
-
-
-def _print_moves(plan: _Reset, column: str) -> None:
-    rows = [
-        (*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())
-    ]
-    print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
+groups.add_command(reset)
 
 
 @groups.command()
@@ -404,14 +265,14 @@ def _print_moves(plan: _Reset, column: str) -> None:
 def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
     """Delete groups and their offsets. Their consumers must be stopped."""
     check_name("topic", topic)
-    admin, cluster = _connect(target)
+    admin, cluster = connect(target)
     found = [cluster.find(name) for name in names]
     for group in found:
         if group.members:
             raise click.ClickException(
                 f"group {group.name} is not empty; stop its consumers first. No group was deleted"
             )
-        if topic is not None and topic not in cluster.topic_lags({group.name: group}, [topic])[group.name]:
+        if topic is not None and topic not in {name for name, _ in cluster.offsets(group)}:
             raise click.ClickException(
                 f"group {group.name} has no offsets in {topic}; see: strandline groups describe {group.name}"
             )

@@ -1,4 +1,4 @@
-"""`strandline produce`: writes each line of a file, pipe or terminal as a record.
+"""`strandline produce`: writes each line of a file, pipe or terminal as a record, or a whole file as one.
 
 Byte-order marks, UTF-16, line ending style, a missing final newline and blank lines do not affect the records. A line
 that cannot be decoded is rejected with its line number, because a corrupt record cannot be withdrawn.
@@ -11,6 +11,7 @@ import binascii
 import codecs
 import functools
 import io
+import re
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from strandline_cli.client import exact_json
 from strandline_cli.client.connection import (
     TIMEOUT_S,
     Option,
@@ -33,14 +35,16 @@ from strandline_cli.client.connection import (
     topic_argument,
 )
 from strandline_cli.client.denials import advice, needs
-from strandline_cli.commands.words import files
-from strandline_cli.output import printable
+from strandline_cli.commands.words import files, is_spelled
+from strandline_cli.output import printable, warn
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
     from confluent_kafka.admin import AdminClient
 
 Headers = list[tuple[str, str | bytes | None]]
+Splitter = Callable[[Any], Iterator[tuple[int, bytes]]]
+"""Yields the line number and the bytes of each record of a stream."""
 
 _MAX_RECORD_BYTES = 64 << 20
 # Size of the producer's queue. It must fit the largest record.
@@ -50,9 +54,18 @@ _STDIN = "-"
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
 # Fields that `consume --json` prints and `produce` ignores.
 _IGNORED_FIELDS = ("topic", "partition", "offset")
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
 _TOPIC_POLLS = 10
+_BINARY_LOSS = (
+    "--encoding binary sends one record per line, and drops line ends (0x0a, 0x0d 0x0a) and blank lines; to send every "
+    "byte as one record, use --whole-file"
+)
+_OTHER_PARTITIONER = (
+    "keys are partitioned by librdkafka's CRC-32, so they reach other partitions than the same keys from Java clients, rpk "
+    "or kafka-python; to match those, add -X partitioner=murmur2_random, or keep this with -X partitioner=consistent_random"
+)
 
 
 class Record(NamedTuple):
@@ -62,6 +75,8 @@ class Record(NamedTuple):
     key: bytes | None = None
     headers: Headers | None = None
     timestamp: int = 0
+    names_partition: bool = False
+    """Whether the line has a `partition` field, which is ignored."""
 
 
 class InputError(ValueError):
@@ -100,7 +115,14 @@ class InputError(ValueError):
     "--json", "as_json", is_flag=True, help="Each line is an object, as `consume --json` prints it."
 )
 @click.option(
-    "--encoding", metavar="NAME", help="Encoding of the text, such as cp1252; binary sends bytes as they are."
+    "--encoding",
+    metavar="NAME",
+    help="Encoding of the text, such as cp1252; binary sends each line undecoded.",
+)
+@click.option(
+    "--whole-file",
+    is_flag=True,
+    help="Send each file, or standard input, as one record with exactly its bytes.",
 )
 @cluster_options
 @needs(topic="Write (and Create, if it does not exist)")
@@ -114,6 +136,7 @@ def produce(
     partition: int | None,
     as_json: bool,
     encoding: str | None,
+    whole_file: bool,
     target: Target,
 ) -> None:
     """Write records to a topic: one record per line of standard input or of files."""
@@ -123,13 +146,13 @@ def produce(
         raise click.UsageError(
             "--key, --key-separator and --json cannot be combined, because each of them sets the key"
         )
-    if encoding and encoding != _BINARY:
-        try:
-            codecs.lookup(encoding)
-        except LookupError:
-            raise click.UsageError(
-                f"--encoding {encoding}: unknown; Windows files often have cp1252"
-            ) from None
+    if whole_file and (as_json or key_separator is not None or encoding not in (None, _BINARY)):
+        raise click.UsageError(
+            "--whole-file sends bytes as they are; remove --json, --key-separator and --encoding"
+        )
+    _check_encoding(encoding)
+    if key == "" and _is_rpk():
+        key = None  # rpk sends no key.
     common = [_header(text) for text in headers]
     read = (
         functools.partial(parse_json, common=common) if as_json else _line_reader(key, key_separator, common)
@@ -147,12 +170,31 @@ def produce(
     # A producer's first request may create the topic, so look it up first.
     before = _describe(admin, topic)
     producer = target.producer(topic, settings)
-    _check_topic(producer, topic)
+    partitions = _partition_count(producer, topic)
     if before is None:
         _note_creation(admin, topic)
     _check_permission(topic, before or _describe(admin, topic))
-    writer = _Writer(producer, topic, -1 if partition is None else partition)
-    writer.run(names or [_STDIN], read, encoding)
+    is_by_default_hash = partitions != 1 and partition is None and "partitioner" not in target.settings
+    writer = _Writer(producer, topic, partition, warn_about_keys=is_by_default_hash)
+    writer.run(
+        names or [_STDIN],
+        read_whole if whole_file else functools.partial(read_lines, encoding=encoding),
+        read,
+    )
+
+
+def _is_rpk() -> bool:
+    return is_spelled("topic", "produce")
+
+
+def _check_encoding(encoding: str | None) -> None:
+    if encoding and encoding != _BINARY:
+        try:
+            codecs.lookup(encoding)
+        except LookupError:
+            raise click.UsageError(
+                f"--encoding {encoding}: unknown; Windows files often have cp1252"
+            ) from None
 
 
 def _allows_idempotence(settings: Mapping[str, str]) -> bool:
@@ -163,7 +205,7 @@ def _allows_idempotence(settings: Mapping[str, str]) -> bool:
 
 def _misplaced(topic: str, word: str) -> str:
     if Path(word).is_file():
-        return f"to send a file's lines: strandline produce {topic} -f {shlex.quote(word)}"
+        return f"to send a file's lines: strandline produce {topic} -f {shlex.quote(word)}; add --whole-file for one record"
     return f"records come from standard input: echo {shlex.quote(word)} | strandline produce {topic}"
 
 
@@ -196,14 +238,15 @@ def _check_permission(topic: str, description: Any) -> None:
         raise click.ClickException(f"topic {topic}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
 
 
-def _check_topic(producer: Producer, topic: str) -> None:
-    """Check that the topic exists or is being auto-created. Raises ClickException."""
+def _partition_count(producer: Producer, topic: str) -> int:
+    """Return the number of partitions, or 0 while the topic is being auto-created. Raises ClickException."""
     from confluent_kafka import KafkaError
 
     for _ in range(_TOPIC_POLLS):
-        error = producer.list_topics(topic, timeout=30).topics[topic].error
+        found = producer.list_topics(topic, timeout=30).topics[topic]
+        error = found.error
         if error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE:
-            return
+            return len(found.partitions)
         if error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise click.ClickException(f"topic {topic}: {explain(error)}")
         producer.poll(0.2)
@@ -213,23 +256,27 @@ def _check_topic(producer: Producer, topic: str) -> None:
 class _Writer:
     """Sends records in order and tracks their delivery."""
 
-    def __init__(self, producer: Producer, topic: str, partition: int) -> None:
+    def __init__(
+        self, producer: Producer, topic: str, partition: int | None, *, warn_about_keys: bool
+    ) -> None:
         from confluent_kafka import KafkaException
 
         self._kafka_exception = KafkaException
         self._producer = producer
         self._topic = topic
-        self._partition = partition
+        self._partition = -1 if partition is None else partition
+        self._warn_about_keys = warn_about_keys
+        self._warn_about_partition_field = partition is None
         self._written = 0
         self._failure = ""
         self._error: KafkaError | None = None
 
-    def run(self, names: Sequence[str], read: Callable[[bytes], Record], encoding: str | None) -> None:
+    def run(self, names: Sequence[str], split: Splitter, read: Callable[[bytes], Record]) -> None:
         """Send the lines of all files. Raises ClickException at the first record that cannot be parsed or written."""
         stopped = False
         try:
             for name in names:
-                self._send_file(name, read, encoding)
+                self._send_file(name, split, read)
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
             stopped = list(names) != [_STDIN]
@@ -248,22 +295,35 @@ class _Writer:
             raise click.ClickException(f"{self._failure or 'stopped'} ({count})")
         click.echo(count)
 
-    def _send_file(self, name: str, read: Callable[[bytes], Record], encoding: str | None) -> None:
-        source = "" if name == _STDIN else f"{name}: "
+    def _send_file(self, name: str, split: Splitter, read: Callable[[bytes], Record]) -> None:
+        def location(line_number: int) -> str:
+            if split is read_whole:
+                return "standard input" if name == _STDIN else name
+            return f"line {line_number}" if name == _STDIN else f"{name}: line {line_number}"
+
         if name == _STDIN and sys.stdin.isatty():
-            click.echo("enter one record per line; press Ctrl-D to finish", err=True)
+            wanted = "the record" if split is read_whole else "one record per line"
+            click.echo(f"enter {wanted}; press Ctrl-D to finish", err=True)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
             number = 0
             try:
-                for number, line in read_lines(stream, encoding):
-                    self._send(read(line), f"{source}line {number}")
+                for number, line in split(stream):
+                    self._send(read(line), location(number))
                     if self._failure:
                         return
             except InputError as error:
                 line_number = error.args[1] if len(error.args) > 1 else number
-                raise InputError(f"{source}line {line_number} {error.args[0]}") from None
+                raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
     def _send(self, record: Record, location: str) -> None:
+        if self._warn_about_keys and record.key is not None:
+            self._warn_about_keys = False
+            warn(_OTHER_PARTITIONER)
+        if self._warn_about_partition_field and record.names_partition:
+            self._warn_about_partition_field = False
+            warn(
+                'the field "partition" is ignored, and the key chooses the partition; to choose one, use --partition'
+            )
         while True:
             try:
                 self._producer.produce(
@@ -299,10 +359,19 @@ class _Writer:
 # -- lines ----------------------------------------------------------------------------------------------------------
 
 
+def read_whole(stream: Any) -> Iterator[tuple[int, bytes]]:
+    """Yield all bytes of a stream as one record, even if there are none. Raises InputError."""
+    data = stream.read(_MAX_RECORD_BYTES + 1)
+    if len(data) > _MAX_RECORD_BYTES:
+        raise InputError(f"is longer than {_MAX_RECORD_BYTES >> 20} MiB, the largest record")
+    yield 1, data
+
+
 def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, bytes]]:
     """Yield the number and UTF-8 text of each non-blank line. Raises InputError(reason, line number)."""
     readline = _line_source(stream, encoding)
     number = 0
+    warn_about_loss = encoding == _BINARY
     while True:
         number += 1
         try:
@@ -315,6 +384,9 @@ def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, 
             return
         if len(line) >= _MAX_RECORD_BYTES:
             raise InputError(f"is longer than {_MAX_RECORD_BYTES >> 20} MiB, the largest record", number)
+        if warn_about_loss and (line.endswith((b"\n", b"\r")) or line.isspace()):
+            warn_about_loss = False
+            warn(_BINARY_LOSS)
         line = line.removesuffix(b"\n").removesuffix(b"\r")
         if encoding != _BINARY:
             # Concatenated files may have a byte-order mark on any line.
@@ -332,7 +404,7 @@ def _check_text(line: bytes, number: int) -> None:
     except UnicodeDecodeError:
         raise InputError(
             "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; use --encoding cp1252, or "
-            "--encoding binary to send bytes as they are",
+            "--whole-file to send a binary file as one record",
             number,
         ) from None
 
@@ -376,7 +448,10 @@ def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Ca
 
 
 def _header(text: str) -> tuple[str, str | bytes | None]:
-    # kcat uses `=` and rpk uses `:`.
+    if is_spelled("-P") and "=" not in text and text:
+        return text, None  # kcat splits only at `=`, and sends a header without a value.
+    if _is_rpk() and (pair := re.fullmatch(r"([^:=]+)[:=](.*)", text, re.DOTALL)):
+        return pair[1].strip(), pair[2].strip().encode()
     name, delimiter, value = text.partition("=" if "=" in text else ":")
     if not delimiter or not name:
         raise click.UsageError(f"--header {text}: expected NAME=VALUE")
@@ -385,15 +460,13 @@ def _header(text: str) -> tuple[str, str | bytes | None]:
 
 def parse_json(line: bytes, common: Headers) -> Record:
     """Parse a line in the format of `consume --json`. Raises InputError."""
-    import orjson
-
     from strandline_operator.validation.schema import did_you_mean
 
     try:
-        found = orjson.loads(line)
-    except orjson.JSONDecodeError as error:
+        found = exact_json.loads(line)
+    except ValueError as error:
         raise InputError(
-            f"is not a JSON object ({error.msg}); --json expects one object per line, as `jq -c .` or `jq -c .[]` print"
+            f"is not a JSON object ({error}); --json expects one object per line, as `jq -c .` or `jq -c .[]` print"
         ) from None
     if not isinstance(found, dict):
         raise InputError("is not a JSON object; without --json, lines are sent as they are")
@@ -405,13 +478,12 @@ def parse_json(line: bytes, common: Headers) -> Record:
     if "value" not in found and "valueBase64" not in found:
         raise InputError('has no "value"; to send whole objects, omit --json')
     headers = found.get("headers") or []
-    if not isinstance(headers, list) or not all(
-        isinstance(header, dict) and isinstance(header.get("key"), str) for header in headers
-    ):
+    if not isinstance(headers, list) or not all(map(_is_header, headers)):
         raise InputError('has "headers" that are not a list of {"key": "...", "value": ...}')
     timestamp = found.get("timestamp") or 0
-    if isinstance(timestamp, str) and timestamp.isascii() and timestamp.isdigit():
-        timestamp = int(timestamp)
+    digits = timestamp.text if isinstance(timestamp, exact_json.Number) else timestamp
+    if isinstance(digits, str) and re.fullmatch(r"[0-9]{1,19}", digits):
+        timestamp = int(digits)
     if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
         raise InputError('has a "timestamp" that is not a number of milliseconds since 1970')
     if timestamp in _LIKE_SECONDS:
@@ -422,12 +494,16 @@ def parse_json(line: bytes, common: Headers) -> Record:
         _json_bytes(found, "key"),
         [*common, *((header["key"], _json_bytes(header, "value")) for header in headers)],
         timestamp,
+        found.get("partition") is not None,
     )
 
 
-def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
-    import orjson
+def _is_header(header: object) -> bool:
+    name = header.get("key") if isinstance(header, dict) else None
+    return isinstance(name, str) and not _SURROGATE.search(name)
 
+
+def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
     if f"{name}Base64" in fields:
         try:
             return base64.b64decode(fields[f"{name}Base64"], validate=True)
@@ -436,4 +512,9 @@ def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
     value = fields.get(name)
     if value is None:
         return None
-    return value.encode() if isinstance(value, str) else orjson.dumps(value)
+    try:
+        return value.encode() if isinstance(value, str) else exact_json.dumps(value)
+    except ValueError as error:
+        raise InputError(
+            f'has a "{name}" that cannot be written as UTF-8 JSON ({error}); use "{name}Base64"'
+        ) from None

@@ -13,7 +13,7 @@ from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.python_client import LazyAdmin
 from strandline_cli.client.connection import Target
-from strandline_cli.client.positions import list_offsets
+from strandline_cli.client.positions import known_offsets
 from strandline_cli.output import plural, print_table, printable, warn
 from strandline_operator.validation.quantity import size
 
@@ -67,7 +67,7 @@ def _add_partitions(
         for partition in found[name]
         if partition.leader is not None
     }
-    stable = list_offsets(admin, leaders, "latest", committed=True)
+    stable = known_offsets(admin, leaders, "latest", committed=True)
     try:
         with python.use() as python_admin:
             tiers = topics.tier_offsets(python_admin, leaders)
@@ -102,10 +102,12 @@ def _consumers(groups: AllGroups, names: Sequence[str]) -> dict[str, list[Json]]
         errors.append(f"only the first {_MAX_GROUPS} groups were searched")
     for error in errors:
         warn(f"some consumers may be missing: {error}")
-    known = groups.describe([listed[name] for name in sorted(listed)[:_MAX_GROUPS]], skip_denied=True)
+    known = groups.describe([listed[name] for name in sorted(listed)[:_MAX_GROUPS]], skip_failed=True)
     lags = groups.topic_lags(known, names)
     found: dict[str, list[Json]] = {name: [] for name in names}
-    for group in sorted(known):
+    for group in sorted(known.keys() - lags.keys()):
+        warn(f"some consumers may be missing: the offsets of group {group} cannot be read")
+    for group in sorted(lags):
         for name in names:
             members = sum(
                 any(topic == name for topic, _ in member.partitions) for member in known[group].members

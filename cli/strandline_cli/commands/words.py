@@ -3,6 +3,9 @@
 `Commands` resolves each word separately. It ignores letter case and plurals, accepts the synonyms in `_SYNONYMS`, and
 accepts options such as `--create` or `-C` as command names. `Kinds` supports kubectl's word order: `delete topic x` runs
 `topics delete x`.
+
+A borrowed spelling never changes other data or offsets than it does in its own tool. Where the tools differ, a command
+calls `is_spelled` to find out which one the user meant.
 """
 
 from __future__ import annotations
@@ -33,6 +36,16 @@ _SYNONYMS = (
 _FOLLOW = ("tail", "logs", "subscribe")
 # `topics.strandline.io/orders`, as `kubectl get -o name` prints it.
 _KIND = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
+_SPELLING = "strandline.spelling"
+
+
+def is_spelled(*words: str) -> bool:
+    """Return whether the running command was named with all these words, such as `seek` or `--reset-offsets`."""
+    return set(words).issubset(click.get_current_context().meta.get(_SPELLING, ()))
+
+
+def _record_spelling(ctx: click.Context, word: str) -> None:
+    ctx.meta.setdefault(_SPELLING, set()).add(word if word[:1] == "-" else word.lower())
 
 
 def files(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -103,6 +116,7 @@ class Commands(click.Group):
             if found:
                 # A word after an option may be that option's value.
                 at = min(found, key=lambda at: (args[at][:1] != "-", args[at - 1][:1] == "-"))
+                _record_spelling(ctx, args[at])
                 args = [str(self.resolve_name(args[at])), *args[:at], *args[at + 1 :]]
             elif self._default:
                 args = [self._default, *args]
@@ -115,6 +129,7 @@ class Commands(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve the first word. Raises UsageError with the closest match."""
         word, *rest = args
+        _record_spelling(ctx, word)
         if word.lower() in _FOLLOW and "consume" in (*self.names(), *self._elsewhere):
             word, rest = "consume", [*rest, "--follow"]
         command = self.get_command(ctx, word)

@@ -20,7 +20,7 @@ from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.python_client import LazyAdmin
 from strandline_cli.client.connection import NoResponseError, Target, explain, failed
-from strandline_cli.client.positions import Partition, list_offsets
+from strandline_cli.client.positions import Partition, known_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -122,7 +122,7 @@ class Queries:
             for partition in partitions
             if partition.start is not None and partition.end is not None
         }
-        stable, counts = list_offsets(admin, ranges, "latest", committed=True), self._count(ranges)
+        stable, counts = known_offsets(admin, ranges, "latest", committed=True), self._count(ranges)
         settings = topics.describe_settings(admin, name)
         return {
             "name": name,
@@ -146,21 +146,11 @@ class Queries:
         }
 
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
-        """Return the number of records of each topic whose partitions all have a leader."""
+        """Return the number of records of each topic whose offsets are all known."""
         # The browser polls the overview, so this is recent. Listing thousands of topics again would be slow.
         known = self._topics or self._metadata().topics
-        online = [
-            (name, number)
-            for name in names[:MAX_COUNTED_TOPICS]
-            if name in known and all(partition.leader >= 0 for partition in known[name].partitions.values())
-            for number in known[name].partitions
-        ]
         _, admin = self.connect()
-        starts = list_offsets(admin, online, "earliest")
-        ranges = {
-            partition: range(starts[partition], end)
-            for partition, end in list_offsets(admin, starts, "latest").items()
-        }
+        ranges = topics.topic_ranges(admin, known, names[:MAX_COUNTED_TOPICS], _METADATA_TIMEOUT_S)
         totals: Counter[str] = Counter()
         for (name, _number), count in self._count(ranges).items():
             totals[name] += count
@@ -187,13 +177,13 @@ class Queries:
         groups = self._groups()
         listed, errors = groups.list_all()
         consuming = [listing for _, listing in sorted(listed.items()) if listing.is_consuming]
-        described = groups.describe(consuming[:MAX_GROUPS], skip_denied=True)
+        described = groups.describe(consuming[:MAX_GROUPS], skip_failed=True)
         by_topic = groups.topic_lags(described)
         rows = []
         for name, listing in sorted(listed.items()):
             row: Json = {"name": name, "type": listing.type, "state": listing.state}
             if group := described.get(name):
-                row |= {"members": len(group.members), "lags": by_topic[name]}
+                row |= {"members": len(group.members), "lags": by_topic.get(name)}
             rows.append(row)
         return {"groups": rows, "errors": errors}
 

@@ -30,7 +30,7 @@ from strandline_cli.client.connection import (
     permitted_topics,
     read_headers,
 )
-from strandline_cli.client.positions import Position, list_offsets
+from strandline_cli.client.positions import Position, known_offsets, list_offsets
 from strandline_cli.console import payloads
 
 if TYPE_CHECKING:
@@ -117,16 +117,19 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     """Return the next page. Raises ClickException."""
     topic = wanted.topic
     online, offline = _partitions(admin, topic, wanted.partition)
-    starts = list_offsets(admin, [(topic, number) for number in online], "earliest")
-    ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
+    ends = list_offsets(
+        admin, [(topic, number) for number in online], "latest", committed=target.reads_committed
+    )
+    # The newest records can be read even if the earliest offset is unknown, because the bucket is unavailable.
+    starts = dict.fromkeys(ends, 0) | known_offsets(admin, ends, "earliest")
     bounds = {
         partition[1]: range(max(starts[partition], wanted.floor.get(partition[1], 0)), end)
         for partition, end in ends.items()
     }
     unplaced = [partition for partition in ends if partition[1] not in wanted.cursor]
-    placed = {
-        partition[1]: at for partition, at in positions.resolve(admin, unplaced, wanted.position).items()
-    }
+    clamps: list[str] = []
+    resolved = positions.resolve(admin, unplaced, wanted.position, clamps.append)
+    placed = {partition[1]: at for partition, at in resolved.items()}
     placed |= wanted.cursor
     origin = {
         number: min(max(placed.get(number, offsets.stop), offsets.start), offsets.stop)
@@ -145,6 +148,8 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
         "searched": sum(abs(scan.cursor[number] - offset) for number, offset in origin.items()),
         "remaining": scan.remaining(),
         "offline": offline,
+        # A search by time starts at the next record, so it needs no warning.
+        "warnings": clamps if wanted.position.kind is positions.Kind.OFFSET else [],
     }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
 import os
@@ -10,12 +11,16 @@ import re
 import signal
 import socket
 import subprocess
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from click.testing import Result
 from confluent_kafka import Consumer, Producer
+from hypothesis import example, given
+from hypothesis import strategies as st
+from tests.harness import search
 from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
@@ -445,3 +450,118 @@ def test_produce_reads_a_pipe_that_is_named_as_a_file(shell: Shell) -> None:
     os.close(write_end)
     with os.fdopen(read_end):
         assert shell.out("produce", "piped", "-f", f"/dev/fd/{read_end}") == "2 records written to piped\n"
+
+
+def stored_values(shell: Shell, topic: str) -> list[bytes]:
+    rows = map(json.loads, shell.out("consume", topic, "--json").splitlines())
+    return [
+        base64.b64decode(row["valueBase64"]) if "valueBase64" in row else row["value"].encode()
+        for row in rows
+    ]
+
+
+def committed(shell: Shell, group: str) -> list[int]:
+    return [
+        row["committed"]
+        for row in json.loads(shell.out("groups", "describe", group, "-o", "json"))["partitions"]
+    ]
+
+
+JSON_NUMBERS = st.from_regex(r"-?(0|[1-9][0-9]{0,40})(\.[0-9]{1,40})?([eE][+-]?[0-9]{1,4})?", fullmatch=True)
+
+
+@search.examples(3)
+@given(st.lists(st.binary(), min_size=20, max_size=40), st.lists(JSON_NUMBERS, min_size=20, max_size=40))
+@example(
+    [b"", b"\n", b"\r\n", b"\xef\xbb\xbf a\n\n", b"\xff\xfea\0", bytes(range(256))],
+    ["19.90", "-0", "1E400", "9" * 5000, "1234567890.123456789"],
+)
+def test_produce_stores_every_byte_and_every_digit(
+    shell: Shell, blobs: list[bytes], numbers: list[str]
+) -> None:
+    topic = f"exact-{uuid.uuid4().hex}"
+    shell.out("topics", "create", topic, "-p", "1")
+    files = []
+    for number, blob in enumerate(blobs):
+        (shell.folder / f"{number}.bin").write_bytes(blob)
+        files += ["-f", f"{number}.bin"]
+    shell.out("produce", topic, "--whole-file", *files)
+    objects = [*numbers, *(f'{{"n":[{number}]}}' for number in numbers)]
+    lines = [json.dumps({"valueBase64": base64.b64encode(blob).decode()}) for blob in blobs]
+    lines += [f'{{"value": {text}}}' for text in objects]
+    shell.out("produce", topic, "--json", text="\n".join(lines).encode())
+    assert stored_values(shell, topic) == [*blobs, *blobs, *(text.encode() for text in objects)]
+
+
+def test_produce_warns_once_about_each_surprise(shell: Shell) -> None:
+    shell.out("topics", "create", "surprises", "-p", "2")
+
+    def warnings(*options: str, text: bytes) -> list[str]:
+        return shell.run("produce", "surprises", *options, text=text * 3).stderr.splitlines()
+
+    (partitioner,) = warnings("-k", "a", text=b"x\n")
+    assert "-X partitioner=murmur2_random" in partitioner
+    assert warnings("-k", "a", "-X", "partitioner=murmur2_random", text=b"x\n") == []
+    assert warnings("-k", "a", "-p", "1", text=b"x\n") == warnings(text=b"x\n") == []
+    (field,) = warnings("--json", text=b'{"value": 1, "partition": 0}\n')
+    assert '"partition" is ignored' in field
+    (loss,) = warnings("--encoding", "binary", text=b"\xff\n")
+    assert "--whole-file" in loss
+    assert warnings("--encoding", "binary", text=b"\xff") == []
+
+
+def test_a_header_is_split_as_in_the_tool_whose_spelling_is_used(shell: Shell) -> None:
+    shell.out("topics", "create", "headers", "-p", "1")
+    shell.out("topic", "produce", "headers", "-H", "trace:YQ==", text=b"rpk")
+    shell.out("-P", "-t", "headers", "-H", "urn:a=1", "-H", "urn:b", text=b"kcat")
+    found = [json.loads(line)["headers"] for line in shell.out("consume", "headers", "--json").splitlines()]
+    assert found == [
+        [{"key": "trace", "value": "YQ=="}],
+        [{"key": "urn:a", "value": "1"}, {"key": "urn:b", "value": None}],
+    ]
+
+
+def test_a_reset_is_previewed_clamped_or_rejected_with_a_message(shell: Shell) -> None:
+    shell.out("topics", "create", "dated", "-p", "2", "-c", "retention.ms=-1")
+    lines = (
+        json.dumps({"value": "x", "timestamp": 1_700_000_000_000 + 2000 * number}) for number in range(3)
+    )
+    shell.out("produce", "dated", "-p", "0", "--json", text="\n".join(lines).encode())
+    shell.out("groups", "reset", "dated", "-t", "dated", "-p", "0", "--to", "0")
+
+    preview = shell.run("groups", "--reset-offsets", "--group", "dated", "--all-topics", "--to-latest")
+    assert ("add --execute" in preview.stderr, committed(shell, "dated")) == (True, [0])
+    assert "write @1700000001" in shell.error("groups", "reset", "dated", "--to", "1700000001", status=2)
+    for position, offset in (("99", 3), ("-99", 0), ("2099-01-01", 3)):
+        clamped = shell.run("groups", "reset", "dated", "--to", position)
+        assert f"dated-0 at offset {offset}" in clamped.stderr
+    for epoch in ("1700000001", "1700000001000", "1700000001000000000"):
+        # rpk also moves the partitions that the group has not read.
+        assert shell.out("group", "seek", "dated", "--to", epoch).split()[7::4] == ["1", "0"]
+
+
+def test_a_reset_of_one_partition_skips_one_record_however_often_it_runs(shell: Shell) -> None:
+    shell.out("topics", "create", "stuck", "-p", "3")
+    producer = Producer({"bootstrap.servers": shell.server, "transactional.id": "stuck"})
+    producer.init_transactions(DEADLINE_S)
+    for values in (["read"], ["bad", "next"]):
+        producer.begin_transaction()
+        for partition in range(3):
+            for value in values:
+                producer.produce("stuck", f"{value}{partition}", partition=partition)
+        producer.commit_transaction(DEADLINE_S)
+    # The group has read offset 0. A marker has offset 1, and the bad record has offset 2.
+    shell.out("groups", "reset", "stuck", "--topic", "stuck", "--to", "1")
+    for _ in range(2):
+        shell.out("groups", "reset", "stuck", "--topic", "stuck", "--partition", "1", "--to", "3")
+        assert committed(shell, "stuck") == [1, 3, 1]
+    assert "only 0 to 2" in shell.error("groups", "reset", "stuck", "-t", "stuck", "-p", "3", "--to", "0")
+    wait_for(lambda: len(shell.out("consume", "stuck").split()) == 9)
+    assert sorted(shell.out("consume", "stuck", "-g", "stuck").split()) == [
+        "bad0",
+        "bad2",
+        "next0",
+        "next1",
+        "next2",
+    ]
+    assert "also commits" in shell.run("consume", "stuck", "-g", "stuck", "-k", "a").stderr

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 
@@ -9,7 +10,7 @@ import click
 
 from strandline_cli.client.admin import groups, share_groups
 from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
-from strandline_cli.client.admin.python_client import BrokerError, LazyAdmin, UnsupportedSettingError
+from strandline_cli.client.admin.python_client import LazyAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition
@@ -46,16 +47,23 @@ class AllGroups:
         found, errors = self.list_all()
         return {name: listing for name, listing in found.items() if listing.is_consuming}, errors
 
-    def describe(self, listings: Collection[GroupListing], *, skip_denied: bool) -> dict[str, Group]:
-        """Return listed groups by name. `skip_denied` omits those that the user may list but not describe."""
+    def listings(self) -> dict[str, GroupListing]:
+        """Like `list_consuming`, but print a warning for each reason why groups may be missing."""
+        found, errors = self.list_consuming()
+        for error in errors:
+            click.echo(f"some groups may be missing: {error}", err=True)
+        return found
+
+    def describe(self, listings: Collection[GroupListing], *, skip_failed: bool) -> dict[str, Group]:
+        """Return listed groups by name. `skip_failed` omits those that cannot be described."""
         consumers = [listing.name for listing in listings if listing.type != SHARE]
-        found = groups.describe_groups(self._admin, consumers, skip_denied=skip_denied)
+        found = groups.describe_groups(self._admin, consumers, skip_failed=skip_failed)
         for name in (listing.name for listing in listings if listing.type == SHARE):
             try:
                 with self._python.use() as python:
                     group = share_groups.describe_group(python, name)
-            except BrokerError as error:
-                if not (skip_denied and error.name.endswith("_AUTHORIZATION_FAILED")):
+            except click.ClickException:
+                if not skip_failed:
                     raise
             else:
                 found[name] = group or Group(name, SHARE, groups.DEAD, None, "", [])
@@ -110,27 +118,37 @@ class AllGroups:
     def topic_lags(
         self, described: Mapping[str, Group], topics: Collection[str] | None = None
     ) -> dict[str, dict[str, int | None]]:
-        """Return each group's lag in `topics`, or in all its topics. A lag is None if no partition has a known one."""
+        """Return each group's lag in `topics`, or in all its topics.
+
+        A lag is None if that of any partition is unknown. A group is omitted if its offsets cannot be read.
+        """
         consumers = {name: group for name, group in described.items() if group.type != SHARE}
         found = groups.topic_lags(self._target, self._admin, consumers, topics)
         shared = [group for group in described.values() if group.type == SHARE]
-        for name, rows in self._share_lags(shared, topics).items():
+        for name, rows in self._share_lags(shared, topics, skip_failed=True).items():
             found[name] = groups.sum_by_topic((row.topic, row.lag) for row in rows)
         return found
 
     def partition_lags(self, group: Group) -> list[PartitionLag]:
         """Return a group's progress in each partition that has an offset or is assigned to a member."""
         if group.type == SHARE:
-            return self._share_lags([group], None)[group.name]
+            return self._share_lags([group], None, skip_failed=False)[group.name]
         return groups.partition_lags(self._target, self._admin, group)
 
     def _share_lags(
-        self, shared: Iterable[Group], topics: Collection[str] | None
+        self, shared: Iterable[Group], topics: Collection[str] | None, *, skip_failed: bool
     ) -> dict[str, list[PartitionLag]]:
         progress = []
         for group in shared:
-            with self._python.use() as python:
-                known = {} if group.state == groups.DEAD else share_groups.start_offsets(python, group.name)
+            try:
+                with self._python.use() as python:
+                    known = (
+                        {} if group.state == groups.DEAD else share_groups.start_offsets(python, group.name)
+                    )
+            except click.ClickException:
+                if skip_failed:
+                    continue
+                raise
             offsets = (
                 dict.fromkeys(group.members_by_partition(), share_groups.ShareOffset(None, None)) | known
             )
@@ -156,3 +174,10 @@ class AllGroups:
                     PartitionLag(*partition, start, ends.get(partition), smaller, members.get(partition, []))
                 )
         return found
+
+
+def connect(target: Target) -> tuple[AdminClient, AllGroups]:
+    """Return the clients for the running command, which closes them when it ends."""
+    admin = target.admin()
+    python = click.get_current_context().with_resource(contextlib.closing(LazyAdmin(target)))
+    return admin, AllGroups(target, admin, python)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -10,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from strandline_cli.client.admin.python_client import PythonAdmin, error_of
-from strandline_cli.client.connection import TIMEOUT_S, Target, explain, is_error, result_of
+from strandline_cli.client.connection import TIMEOUT_S, Target, explain, result_of
 from strandline_cli.client.counting import lags
-from strandline_cli.client.positions import Partition, list_offsets
+from strandline_cli.client.positions import Partition, known_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -119,20 +120,18 @@ def list_other_groups(admin: PythonAdmin) -> tuple[dict[str, GroupListing], list
 
 
 def describe_groups(
-    admin: AdminClient, names: Collection[str], *, skip_denied: bool = False
+    admin: AdminClient, names: Collection[str], *, skip_failed: bool = False
 ) -> dict[str, Group]:
     """Return groups by name. A group that does not exist has the state DEAD, and so has a share group.
 
-    A user with Describe on the cluster can list groups without permission to describe them. `skip_denied` omits those.
+    `skip_failed` omits a group whose coordinator is unavailable, or that the user may list but not describe.
     """
-    from confluent_kafka import KafkaError
-
     futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S) if names else {}
-    return {
-        name: _group(result_of(future))
-        for name, future in futures.items()
-        if not (skip_denied and is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED))
-    }
+    found = {}
+    for name, future in futures.items():
+        with contextlib.suppress(click.ClickException) if skip_failed else contextlib.nullcontext():
+            found[name] = _group(result_of(future))
+    return found
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
@@ -144,21 +143,26 @@ def no_group(name: str, known: Iterable[str]) -> click.ClickException:
     )
 
 
-def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Offsets]:
-    """Return the committed offsets of each group. librdkafka accepts only one group per request."""
-    from confluent_kafka import ConsumerGroupTopicPartitions
+def committed_offsets(
+    admin: AdminClient, names: Iterable[str], *, skip_failed: bool = False
+) -> dict[str, Offsets]:
+    """Return the committed offsets of each group. `skip_failed` omits a group whose request fails."""
+    from confluent_kafka import ConsumerGroupTopicPartitions as Request
 
+    # librdkafka accepts only one group per request.
     futures = {
-        name: admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)])[name] for name in names
+        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=TIMEOUT_S)[name]
+        for name in names
     }
-    return {
-        name: {
-            (partition.topic, partition.partition): partition.offset
-            for partition in result_of(future).topic_partitions
-            if partition.offset != _NO_OFFSET
-        }
-        for name, future in futures.items()
-    }
+    found = {}
+    for name, future in futures.items():
+        with contextlib.suppress(click.ClickException) if skip_failed else contextlib.nullcontext():
+            found[name] = {
+                (partition.topic, partition.partition): partition.offset
+                for partition in result_of(future).topic_partitions
+                if partition.offset != _NO_OFFSET
+            }
+    return found
 
 
 def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
@@ -189,7 +193,8 @@ def topic_lags(
 ) -> dict[str, dict[str, int | None]]:
     """Return each group's lag in `topics`, or in all its topics.
 
-    A topic's lag is the sum of the lags that `partition_lags` reports, or None if all its partitions are offline or hidden.
+    A topic's lag is the sum of the lags that `partition_lags` reports, or None if any of them is unknown. A group is
+    omitted if its offsets cannot be read.
     """
     by_group = {
         name: {
@@ -197,7 +202,7 @@ def topic_lags(
             for partition, offset in _read_positions(groups[name], committed).items()
             if topics is None or partition[0] in topics
         }
-        for name, committed in committed_offsets(admin, groups).items()
+        for name, committed in committed_offsets(admin, groups, skip_failed=True).items()
     }
     positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = end_offsets(admin, {partition for partition, _ in positions})
@@ -212,11 +217,16 @@ def topic_lags(
 
 
 def sum_by_topic(partition_lags: Iterable[tuple[str, int | None]]) -> dict[str, int | None]:
-    """Sum pairs of topic and lag. A sum is None if all its lags are None."""
+    """Sum pairs of topic and lag. A sum is None if any of its lags is None, because a partial sum would hide a backlog."""
     totals: dict[str, int | None] = {}
     for topic, lag in partition_lags:
-        totals[topic] = totals.get(topic) if lag is None else (totals.get(topic) or 0) + lag
+        totals[topic] = total_lag((totals.get(topic, 0), lag))
     return totals
+
+
+def total_lag(parts: Collection[int | None]) -> int | None:
+    """Return the sum of lags, or None if any of them is unknown."""
+    return None if None in parts else sum(filter(None, parts))
 
 
 def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
@@ -248,7 +258,7 @@ def _read_positions(group: Group, committed: Offsets) -> Offsets:
 
 
 def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
-    """Return the end offsets of the partitions that have a leader and that the user may describe."""
+    """Return the end offsets of the partitions that the user may describe and whose leaders respond."""
     # A list of all topics omits hidden topics without a denial. ListOffsets would wait for a missing leader.
     topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}
     online = [
@@ -258,7 +268,7 @@ def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offset
         and number in topics[topic].partitions
         and topics[topic].partitions[number].leader >= 0
     ]
-    return list_offsets(admin, online, "latest")
+    return known_offsets(admin, online, "latest")
 
 
 def _group(found: Any) -> Group:

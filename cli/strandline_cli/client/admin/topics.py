@@ -21,7 +21,7 @@ from strandline_cli.client.connection import (
     result_of,
 )
 from strandline_cli.client.counting import lags
-from strandline_cli.client.positions import Partition, list_offsets
+from strandline_cli.client.positions import Partition, known_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -38,7 +38,7 @@ _METADATA_POLL_S: Final = 0.05
 
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
-    """A partition's replicas and offsets. The offsets are None while the partition has no leader."""
+    """A partition's replicas and offsets. An offset is None unless a leader reports it."""
 
     partition: int
     leader: int | None
@@ -63,7 +63,7 @@ def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     leaders = _leaders(found)
     # ListOffsets for a partition without a leader would wait until it times out.
     online = [(topic, number) for number in leaders]
-    starts, ends = list_offsets(admin, online, "earliest"), list_offsets(admin, online, "latest")
+    starts, ends = known_offsets(admin, online, "earliest"), known_offsets(admin, online, "latest")
     return [
         PartitionInfo(
             partition.id,
@@ -118,9 +118,9 @@ def count_records(
 def count_topics(
     target: Target, admin: AdminClient, names: Iterable[str], timeout_s: float
 ) -> dict[str, int]:
-    """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has an offline partition.
+    """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has unknown offsets.
 
-    Raises ClickException if a broker does not respond within the timeout.
+    Raises ClickException if the controller does not respond within the timeout.
     """
     from confluent_kafka import KafkaException
 
@@ -130,19 +130,27 @@ def count_topics(
         known = admin.list_topics(timeout=timeout_s).topics
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
-    online = [
-        (name, number)
-        for name in names
-        if name in known and all(partition.leader >= 0 for partition in known[name].partitions.values())
-        for number in known[name].partitions
-    ]
-    starts = list_offsets(admin, online, "earliest", timeout_s=timeout_s)
-    ends = list_offsets(admin, starts, "latest", timeout_s=timeout_s)
+    ranges = topic_ranges(admin, known, names, timeout_s)
     totals: Counter[str] = Counter()
-    ranges = {partition: range(starts[partition], end) for partition, end in ends.items()}
     for (name, _), count in count_ranges(target, admin, ranges).items():
         totals[name] += count
     return dict(totals)
+
+
+def topic_ranges(
+    admin: AdminClient, metadata: Mapping[str, Any], names: Iterable[str], timeout_s: float
+) -> dict[Partition, range]:
+    """Return the offsets of all partitions of each topic. A topic is omitted if any of its offsets is unknown."""
+    online = [
+        (name, number)
+        for name in names
+        if name in metadata and all(partition.leader >= 0 for partition in metadata[name].partitions.values())
+        for number in metadata[name].partitions
+    ]
+    starts = known_offsets(admin, online, "earliest", timeout_s=timeout_s)
+    ends = known_offsets(admin, starts, "latest", timeout_s=timeout_s)
+    incomplete = {name for name, _ in set(online) - ends.keys()}
+    return {part: range(starts[part], end) for part, end in ends.items() if part[0] not in incomplete}
 
 
 def count_ranges(

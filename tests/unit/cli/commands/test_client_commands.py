@@ -69,6 +69,12 @@ def test_other_encodings_are_named_and_bytes_stay_bytes() -> None:
         (b'{"valueBase64": "?"}', "not valid Base64"),
         (b'{"value": 1, "headers": {"a": 1}}', "headers"),
         (b'{"value": 1, "headers": [{"key": null, "value": "a"}]}', "headers"),
+        (b'{"value": NaN}', "not a JSON number"),
+        (b'{"value": "\\ud800"}', "valueBase64"),
+        (b'{"value": ["\\ud800"]}', "valueBase64"),
+        (b'{"value": 1, "headers": [{"key": "\\ud800"}]}', "headers"),
+        pytest.param(b"[" * 1_000_000, "nested too deeply", id="nested"),
+        (b'{"value": 1, "timestamp": 1.5}', "timestamp"),
         (b'{"value": 1, "timestamp": "now"}', "timestamp"),
         (b'{"value": 1, "timestamp": 1700000000}', "write milliseconds"),
     ],
@@ -96,6 +102,13 @@ def test_a_json_value_that_is_no_text_is_sent_as_json() -> None:
         ("1970-01-01T00:00+01:00", Position(Kind.TIME, 0)),
         ("24h", Position(Kind.TIME, 0)),
         ("@5", Position(Kind.TIME, 5)),
+        ("@1700000000", Position(Kind.TIME, 1_700_000_000_000)),
+        ("@1700000000123", Position(Kind.TIME, 1_700_000_000_123)),
+        ("@1700000000123456", Position(Kind.TIME, 1_700_000_000_123)),
+        ("@1700000000123456789", Position(Kind.TIME, 1_700_000_000_123)),
+        ("1700000000", Position(Kind.OFFSET, 1_700_000_000)),
+        ("PT1H30M", Position(Kind.TIME, 10_000_000 - 5_400_000)),
+        ("p0dt1.5s", Position(Kind.TIME, 10_000_000 - 1_500)),
         ("1970-01-01T00:00:07Z", Position(Kind.TIME, 7000)),
         ("1970-01-01 01:00:07+01:00", Position(Kind.TIME, 7000)),
     ],
@@ -104,7 +117,9 @@ def test_positions_accept_human_friendly_syntax(text: str, position: Position) -
     assert parse(text, 10_000_000) == position
 
 
-@pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm"])
+@pytest.mark.parametrize(
+    "text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm", "P1M", "P", "PT", "P1DT"]
+)
 def test_an_ambiguous_position_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="write beginning, end"):
         parse(text, 0)
@@ -165,7 +180,7 @@ def reached(monkeypatch: pytest.MonkeyPatch, line: str) -> tuple[str, dict[str, 
         # Kafka's scripts
         ("topics --create --topic orders --bootstrap-server h:1", "topics create -t orders --server h:1"),
         ("groups --describe --group readers", "groups describe -g readers"),
-        ("groups --reset-offsets -g a --to-latest --execute", "groups reset -g a --to end --yes"),
+        ("groups --reset-offsets -g a --to-latest --execute", "groups reset -g a --to-latest --yes"),
         ("topics --server h:1 list", "topics list --server h:1"),
         ("--data-dir dev topics", "topics --data-dir dev"),
         ("tail orders", "consume orders --follow"),
@@ -190,6 +205,12 @@ def test_habits_of_other_tools_reach_the_command_that_is_meant(
         ("get topics -o jsonpath={.items}", "pipe -o json into jq"),
         ("produce orders hello", "echo hello | strandline produce orders"),
         ("groups reset readers", "strandline groups reset readers --to beginning"),
+        ("groups reset g --to end --to-earliest", "several positions"),
+        ("groups reset g --to 1 --partition 0", "exactly one --topic"),
+        ("groups reset g --to 1 -t a -t b --partition 0", "exactly one --topic"),
+        ("groups reset g --to 1 -t a --all-topics", "cannot be combined"),
+        ("groups --reset-offsets -g g --by-duration 42", "such as PT12H"),
+        ("produce t --whole-file --json", "sends bytes as they are"),
         ("topics alter orders", "strandline topics alter orders --config"),
         ("delete topic", "list them with: strandline topics"),
         ("delete -f topic.yaml", "use: strandline delete KIND NAME"),
@@ -252,13 +273,18 @@ def test_retention_is_described(settings: dict[str, str], text: str) -> None:
     assert describe_retention(settings) == text
 
 
-def test_the_lag_of_an_offline_topic_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    committed = {("offline", 0): 1, ("partly", 0): 1, ("partly", 1): 1}
-    monkeypatch.setattr(groups, "committed_offsets", lambda *_: {"g": committed})
+def test_a_sum_of_lags_is_unknown_if_a_partition_is_offline(monkeypatch: pytest.MonkeyPatch) -> None:
+    committed = {("offline", 0): 1, ("partly", 0): 1, ("partly", 1): 1, ("online", 0): 1, ("online", 1): 1}
+    monkeypatch.setattr(groups, "committed_offsets", lambda *_, **__: {"g": committed})
     monkeypatch.setattr(groups, "end_offsets", lambda *_: {("partly", 0): 5})
-    monkeypatch.setattr(groups, "lags", lambda *_: {(("partly", 0), 1): 4})
+    monkeypatch.setattr(
+        groups, "lags", lambda *_: {(("partly", 1), 1): 4, (("online", 0), 1): 0, (("online", 1), 1): 2}
+    )
     group = groups.Group("g", "classic", "empty", 0, "", [])
-    assert groups.topic_lags(None, None, {"g": group}) == {"g": {"offline": None, "partly": 4}}
+    assert groups.topic_lags(None, None, {"g": group}) == {
+        "g": {"offline": None, "partly": None, "online": 2}
+    }
+    assert (groups.total_lag([0, None]), groups.total_lag([0, 2])) == (None, 2)
 
 
 def test_a_denial_does_not_name_the_request() -> None:
@@ -283,6 +309,7 @@ def test_a_denial_does_not_name_the_request() -> None:
         ("topics create t --config ' =1'", "config"),
         ("groups alter g --unset ' '", "config"),
         ("consume ''", "topic"),
+        ("consume t --group ''", "group"),
         ("produce ''", "topic"),
         ("transactions list --topic ''", "topic"),
         ("transactions abort --topic '' --partition 0 --start-offset 0", "topic"),

@@ -17,6 +17,8 @@ export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 export const brokerName = (id) => (id < 0 ? "no leader" : `broker ${id}`);
 export const brokerNames = (ids) => `broker${ids.length > 1 ? "s" : ""} ${ids.join(", ")}`;
 export const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) ?? 0), 0);
+/** Return the sum, or null if any value is unknown. */
+export const completeSum = (items, valueOf) => (items.every((item) => isKnown(valueOf(item))) ? sum(items, valueOf) : null);
 
 export function bytes(value) {
   if (!isKnown(value) || value < 0) return UNKNOWN;

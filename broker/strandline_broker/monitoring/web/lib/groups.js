@@ -1,7 +1,7 @@
 // Lists consumer groups in one shape, from the console's Kafka client or from a broker's overview.
 
 import { watch } from "./api.js";
-import { sum } from "./format.js";
+import { completeSum } from "./format.js";
 import { sample } from "./trends.js";
 
 /** Return `{data, error}`. `data.groups` has each group's `name`, `type`, `lags` by topic and `lag`; the console adds more. */
@@ -10,7 +10,7 @@ export function watchGroups(app) {
   const source = app.isConsole ? data : app.overview;
   const groups = data?.groups.map((group) => {
     const lags = Object.values(group.lags ?? {});
-    const lag = lags.some((one) => one !== null) ? sum(lags, (one) => one) : null;
+    const lag = lags.length > 0 ? completeSum(lags, (one) => one) : null;
     return { ...group, lag, history: lag === null ? [] : sample(`group ${group.name}`, source, lag) };
   });
   return { data: data && { ...data, groups }, error };
@@ -23,5 +23,6 @@ function fromOverview(overview) {
     groups.get(group).lags[topic] = lag;
   }
   const errors = overview.groupsLeftOut ? ["the broker reports only the largest lags"] : [];
+  if (overview.offline > 0) errors.push("the lags omit topics that have an offline partition");
   return { groups: [...groups.values()], errors };
 }

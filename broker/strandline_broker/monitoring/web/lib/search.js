@@ -21,6 +21,7 @@ export class Search {
   remaining = null;
   skipped = 0;
   offline = [];
+  warnings = [];
   error = null;
   #cursor = {};
   #newest = null;
@@ -108,6 +109,7 @@ export class Search {
     try {
       const page = await requestJson(`${this.path}/search`, { body: { ...this.query, ...position } });
       this.offline = page.offline;
+      if (page.warnings.length) this.warnings = page.warnings;
       return page;
     } catch (error) {
       this.error = error;

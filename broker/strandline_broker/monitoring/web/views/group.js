@@ -3,7 +3,7 @@
 
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { UNKNOWN, compact, duration, isKnown, number, plural, sum, visible } from "../lib/format.js";
+import { UNKNOWN, compact, completeSum, duration, isKnown, number, plural, visible } from "../lib/format.js";
 import { watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
@@ -43,11 +43,11 @@ function details(group) {
   const members = new Map(group.members.map((member) => [member.id, { ...member, partitions: [] }]));
   for (const one of partitions) for (const id of one.members) members.get(id).partitions.push(one);
   const isShare = group.type === "share";
-  const lag = sum(partitions, (one) => one.lag);
+  const lag = partitions.length > 0 ? completeSum(partitions, (one) => one.lag) : null;
   const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
   return [
     tiles(
-      ["Lag", partitions.length ? compact(lag) : UNKNOWN, partitions.length > 0 && lagTrend(sample(`details ${group.name}`, group, lag))],
+      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag))],
       ["Members", number(members.size), plural(partitions.length, "partition")],
       ["Type", groupType(group.type), group.assignor && `${visible(group.assignor)} assignor`],
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
@@ -74,7 +74,7 @@ function nextRecordLink({ topic, partition, committed }, text) {
 }
 
 function memberTable(members, isShare) {
-  const lagOf = (member) => sum(member.partitions, (one) => one.lag);
+  const lagOf = (member) => completeSum(member.partitions, (one) => one.lag);
   const client = (member) => [visible(member.client), member.partitions.some((one) => one.stalledMs) && badge("stalled", "warn")];
   return table({
     label: "Members",

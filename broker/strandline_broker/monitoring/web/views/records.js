@@ -34,6 +34,7 @@ export function recordsTab(summary, topic, params) {
     searchForm(summary.leaders.length),
     search.error && notice("bad", sentence(search.error.message), "."),
     search.offline.length > 0 && notice("warn", `These partitions have no leader and were not searched: ${search.offline.join(", ")}.`),
+    search.warnings.length > 0 && notice("warn", search.warnings.map((text) => `${sentence(text)}. `)),
     !search.records.length && search.remaining === 0 && openTransactionNotice(topic),
     statusBar(search),
     search.records.length ? recordList(search, context) : search.remaining === 0 && noRecords(values, search),

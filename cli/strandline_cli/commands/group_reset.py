@@ -1,0 +1,242 @@
+"""`strandline groups reset`: moves the offsets of consumer groups and share groups.
+
+The borrowed spellings keep the meaning that they have in their own tools:
+
+- Kafka's `--reset-offsets` only previews without `--execute`. `--to-datetime` is in UTC, and `--to-offset` is absolute.
+- rpk's `seek` reads a number with the digits of a time since 1970 as that time, and moves whole topics.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from strandline_cli.client.admin.all_groups import AllGroups, connect
+from strandline_cli.client.admin.groups import DEAD, SHARE, Group, Offsets, no_group
+from strandline_cli.client.connection import (
+    TIMEOUT_S,
+    Option,
+    Target,
+    check_name,
+    cluster_options,
+    find_topic,
+    names_argument,
+    names_of,
+)
+from strandline_cli.client.counting import locate
+from strandline_cli.client.denials import needs
+from strandline_cli.client.positions import (
+    Kind,
+    Partition,
+    Position,
+    PositionType,
+    number_as_time,
+    parse_kafka_offset,
+    parse_kafka_time,
+)
+from strandline_cli.commands.words import is_spelled
+from strandline_cli.output import plural, print_table, printable, warn
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+Command = Callable[..., Any]
+
+
+class _Reset(NamedTuple):
+    """A planned change of a group's offsets. A group that does not exist yet has the state DEAD."""
+
+    group: Group
+    before: Mapping[Partition, int | None]
+    after: Offsets
+
+
+def _position_options(command: Command) -> Command:
+    """Add `--to` and Kafka's options for a position, and pass the only one that is given as `position`."""
+
+    @functools.wraps(command)
+    def run(*, to: Position | None, to_earliest: bool, to_latest: bool, **options: Any) -> Any:
+        given = [
+            number_as_time(to) if to is not None and is_spelled("seek") else to,
+            *(options.pop(name) for name in ("to_offset", "to_datetime", "by_duration")),
+            Position(Kind.BEGINNING) if to_earliest else None,
+            Position(Kind.END) if to_latest else None,
+        ]
+        positions = set(filter(None, given))
+        if not positions:
+            raise click.UsageError(
+                f"--to is required: strandline groups reset {options['names'][0]} --to beginning"
+            )
+        if len(positions) > 1:
+            raise click.UsageError("several positions are given; keep one of them")
+        return command(position=positions.pop(), **options)
+
+    for option in (
+        click.option(
+            "--to",
+            type=PositionType(),
+            metavar="beginning|end|OFFSET|TIME",
+            help="New position of the group; 15m is 15 minutes ago.",
+        ),
+        click.option("--to-offset", type=PositionType(parse_kafka_offset), hidden=True),
+        click.option("--to-datetime", type=PositionType(parse_kafka_time), hidden=True),
+        click.option("--by-duration", type=PositionType(parse_kafka_time), hidden=True),
+        click.option("--to-earliest", is_flag=True, hidden=True),
+        click.option("--to-latest", is_flag=True, hidden=True),
+    ):
+        run = option(run)
+    return run
+
+
+@click.command()
+@names_argument("group", required=True)
+@click.option(
+    "--topic",
+    "-t",
+    "topics",
+    multiple=True,
+    shell_complete=names_of("topics"),
+    help="Only this topic. Repeatable.  [default: all that the group has read]",
+)
+@click.option(
+    "--partition",
+    "-p",
+    "numbers",
+    multiple=True,
+    type=click.IntRange(0),
+    help="Only this partition of the --topic. Repeatable.",
+)
+@_position_options
+@click.option(
+    "--type",
+    "group_type",
+    type=click.Choice(("consumer", SHARE), case_sensitive=False),
+    help="Type of a group that does not exist yet.  [default: consumer]",
+)
+@click.option("--dry-run", is_flag=True, help="Show what would change, and change nothing.")
+@click.option(
+    "-y",
+    "--yes",
+    cls=Option,
+    aliases=("--execute",),
+    is_flag=True,
+    help="Skip the confirmation prompt that is shown on a terminal.",
+)
+@click.option("--all-topics", is_flag=True, hidden=True)
+@cluster_options
+@needs(group="Read", topic="Read")
+def reset(
+    names: Sequence[str],
+    topics: Sequence[str],
+    numbers: Sequence[int],
+    position: Position,
+    group_type: str | None,
+    dry_run: bool,
+    yes: bool,
+    all_topics: bool,
+    target: Target,
+) -> None:
+    """Reset the committed offsets of consumer groups, or the start offsets of share groups.
+
+    Their consumers must be stopped. With --topic, a group that does not exist is created, so that its first consumer starts
+    at this position. To skip the record at offset 41 of partition 2: --topic NAME --partition 2 --to 42.
+    """
+    for topic in topics:
+        check_name("topic", topic)
+    if topics and all_topics:
+        raise click.UsageError("--topic and --all-topics cannot be combined; remove one of them")
+    if numbers and len(topics) != 1:
+        raise click.UsageError("--partition needs exactly one --topic")
+    if not (yes or dry_run) and (is_spelled("--reset-offsets") or is_spelled("reset-offsets")):
+        warn("this is a preview, and no offset changes; add --execute to reset the offsets")
+        dry_run = True
+    admin, cluster = connect(target)
+    prompts = not (yes or dry_run) and sys.stdin.isatty()
+    selected = _selected_partitions(admin, topics, numbers)
+    # Validate every group before changing any.
+    planned = []
+    for name in names:
+        group = _group_to_reset(cluster, name, group_type, may_create=bool(topics), dry_run=dry_run)
+        before = {} if group.state == DEAD else cluster.offsets(group)
+        after = locate(target, admin, selected or _read_partitions(admin, before), position, warn)
+        if not after:
+            raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
+        planned.append(_Reset(group, before, after))
+    for plan in planned:
+        _warn_about_reset(cluster, plan.group)
+        if prompts:
+            _print_moves(plan, "WOULD BE")
+            verb = "Create" if plan.group.state == DEAD else "Move"
+            click.confirm(f"{verb} group {printable(plan.group.name)}?", abort=True)
+        if not dry_run:
+            cluster.set_offsets(plan.group, plan.after)
+        if not prompts:
+            _print_moves(plan, "WOULD BE" if dry_run else "NOW")
+
+
+def _selected_partitions(admin: AdminClient, topics: Sequence[str], numbers: Sequence[int]) -> set[Partition]:
+    """Return the partitions that the options name. Raises ClickException if one does not exist."""
+    selected = set()
+    for topic in topics:
+        count = len(find_topic(admin, topic).partitions)
+        if numbers and max(numbers) >= count:
+            raise click.ClickException(f"{topic} has no partition {max(numbers)}, only 0 to {count - 1}")
+        selected |= {(topic, number) for number in numbers or range(count)}
+    return selected
+
+
+def _read_partitions(admin: AdminClient, offsets: Mapping[Partition, int | None]) -> set[Partition]:
+    """Return the partitions to reset if no topic is named."""
+    if not is_spelled("seek"):
+        return set(offsets)
+    existing = admin.list_topics(timeout=TIMEOUT_S).topics
+    read = {topic for topic, _ in offsets if topic in existing}
+    return {(topic, number) for topic in read for number in existing[topic].partitions}
+
+
+def _group_to_reset(
+    cluster: AllGroups, name: str, group_type: str | None, *, may_create: bool, dry_run: bool
+) -> Group:
+    """Return the group, or a DEAD one of the type to create. Raises ClickException if it cannot be reset."""
+    group = cluster.get(name)
+    if group is None:
+        if not may_create:
+            raise click.ClickException(
+                f"{no_group(name, cluster.listings()).message}, or create it with --topic"
+            )
+        return Group(name, group_type or "consumer", DEAD, None, "", [])
+    actual_type = SHARE if group.type == SHARE else "consumer"
+    if group_type not in (None, actual_type):
+        raise click.ClickException(
+            f"group {name} is a {actual_type} group; omit --type, or choose another name"
+        )
+    if group.members and not dry_run:
+        clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
+        raise click.ClickException(
+            f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
+            "or preview with --dry-run"
+        )
+    return group
+
+
+def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
+    from strandline_operator.validation.schema import did_you_mean
+
+    if group.state == DEAD:
+        suggestion = did_you_mean(group.name, cluster.listings())
+        warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")
+    elif group.type == SHARE:
+        warn(
+            f"the reset discards the acknowledgements and delivery counts of {group.name} in these partitions"
+        )
+
+
+def _print_moves(plan: _Reset, column: str) -> None:
+    rows = [
+        (*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())
+    ]
+    print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)

@@ -1,0 +1,52 @@
+"""A view gets the offsets of healthy partitions although others fail or their leader stalls."""
+
+from concurrent.futures import Future
+from types import SimpleNamespace
+
+import click
+import pytest
+from confluent_kafka import KafkaError, KafkaException
+
+from strandline_cli.client.admin.topics import topic_ranges
+from strandline_cli.client.positions import known_offsets, list_offsets
+
+PARTITIONS = [("a", 0), ("a", 1), ("b", 0)]
+
+
+class Admin:
+    """Partition n has leader n. As in librdkafka, a stalled leader fails every partition of a call."""
+
+    def __init__(self, error):
+        self.error = error
+        self.topics = {
+            name: SimpleNamespace(
+                partitions={number: SimpleNamespace(leader=number) for number in range(count)}
+            )
+            for name, count in (("a", 2), ("b", 1))
+        }
+
+    def list_topics(self, timeout):
+        return self
+
+    def list_offsets(self, requests, **_):
+        stalls = self.error == KafkaError._TIMED_OUT and any(request.partition == 1 for request in requests)
+        futures = {request: Future() for request in requests}
+        for request, future in futures.items():
+            if stalls or request.partition == 1:
+                future.set_exception(KafkaException(KafkaError(self.error)))
+            else:
+                future.set_result(SimpleNamespace(offset=7))
+        return futures
+
+
+@pytest.mark.parametrize("error", [KafkaError.LEADER_NOT_AVAILABLE, KafkaError._TIMED_OUT])
+def test_only_the_failed_partition_is_unknown(error):
+    admin = Admin(error)
+    assert known_offsets(admin, PARTITIONS, "earliest") == {("a", 0): 7, ("b", 0): 7}
+    # A count of the first topic would omit a partition.
+    assert list(topic_ranges(admin, admin.topics, ["a", "b"], 1)) == [("b", 0)]
+
+
+def test_a_command_that_needs_every_offset_names_the_partition():
+    with pytest.raises(click.ClickException, match="a-1: "):
+        list_offsets(Admin(KafkaError.LEADER_NOT_AVAILABLE), PARTITIONS, "earliest")
