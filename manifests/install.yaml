@@ -4400,9 +4400,6 @@ rules:
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [list, watch]
-- apiGroups: [apiextensions.k8s.io]
-  resources: [customresourcedefinitions]
-  verbs: [list, watch]
 - apiGroups: [strandline.io]
   resources: [clusters]
   verbs: [get, list, watch, patch]
@@ -4562,6 +4559,8 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: strandline-0.1.0
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
       serviceAccountName: strandline-operator
       automountServiceAccountToken: true

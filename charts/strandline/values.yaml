@@ -20,6 +20,10 @@ watchTenants: false
 # DNS domain of Services in this Kubernetes cluster.
 clusterDomain: cluster.local
 
+# Leave the user, the group and fsGroup of all pods unset, so that the platform assigns them. OpenShift needs this. If
+# false, all three are 10001. A change restarts the brokers.
+platformAssignsIds: false
+
 operator:
   # One operator is active. The second stands by and takes over within 10 s if the first one or its node fails.
   replicas: 2

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import IO, TypeVar
@@ -40,6 +39,7 @@ from strandline_tiered.restore_plan import (
     TopicPlan,
 )
 from strandline_tiered.segment_object import parse_tail
+from strandline_tiered.spool import Spool
 from strandline_tiered.topic_manifest import TopicManifest, encode_topic_manifest
 from strandline_tiered.verify import READ_BYTES, MakeLogCheck, check_deeply, check_segment
 from strandline_tiered.workers import for_each
@@ -301,6 +301,7 @@ class SegmentCopier:
         self._source = store if source is None else source
         self._log_check = log_check
         self._server_copies = source is None
+        self._spool = Spool()
 
     async def copy(self, keys: PartitionKeys, entry: Entry, source: str, target: str) -> None:
         """Copy the object of an entry of `keys`, and check the copy.
@@ -315,7 +316,7 @@ class SegmentCopier:
                     raise
                 self._server_copies = False
         if not self._server_copies:
-            with tempfile.TemporaryFile() as file:
+            async with self._spool.file(entry.object_bytes) as file:
                 await self._fetch(entry, source, file)
                 await self._store.put(target, _FileSource(file, entry.object_bytes))
         if not await self.is_intact(keys, entry, target):

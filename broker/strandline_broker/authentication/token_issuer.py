@@ -23,7 +23,7 @@ from urllib.request import url2pathname
 import aiohttp
 import orjson
 
-from strandline_broker.cluster.kubernetes_access import Access, find_access
+from strandline_broker.cluster.kubernetes_access import Access, find_access, verify_like_kubectl
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.security.oauth import Verifier, parse_keys
@@ -186,8 +186,7 @@ def _trust(ca_file: str) -> ssl.SSLContext:
         raise TokenIssuerError(
             f"{ca_file} (sasl_oauthbearer_ca_file) must hold PEM certificates: {error}"
         ) from None
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may contain only an intermediate CA
-    return context
+    return verify_like_kubectl(context)  # The issuer may be an API server.
 
 
 async def _get(

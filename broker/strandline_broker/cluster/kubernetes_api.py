@@ -111,6 +111,10 @@ class ApiRejection(Exception):  # noqa: N818 - named like the API server's reaso
         return self.code == 422 and not self.causes
 
 
+class NotServed(Unavailable):
+    """The API server does not know the kind or the namespace of a request, for example because a CRD is missing."""
+
+
 class Denied(Unavailable):
     """The API server denied the request because of a missing permission, a quota or a webhook.
 
@@ -496,7 +500,8 @@ def _error(
         text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()
         message = f"{code} {text}"[:_MAX_MESSAGE]
         # A response without a Status is not a rejection. Either a CRD is missing, or a proxy responded.
-        return Unavailable(f"the API server returned {message}", retry_after_s=retry_after_s)
+        kind = NotServed if code == 404 else Unavailable
+        return kind(f"the API server returned {message}", retry_after_s=retry_after_s)
     details = status.get("details") or {}
     causes = tuple(
         Cause(*(str(entry.get(key) or "") for key in ("reason", "message", "field")))
@@ -514,7 +519,8 @@ def _error(
         retry_after_s = min(float(seconds), _MAX_RETRY_AFTER_S)
     if code == 403 or (code == 500 and "webhook" in message):
         return Denied(code, message, retry_after_s=retry_after_s)
-    return Unavailable(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
+    kind = NotServed if code == 404 else Unavailable
+    return kind(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
 
 
 def _shortened(text: str) -> str:

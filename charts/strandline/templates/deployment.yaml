@@ -1,5 +1,9 @@
 {{- $operator := .Values.operator | default dict }}
 {{- $brokers := .Values.brokers | default dict }}
+{{- if and .Values.platformAssignsIds $brokers.volumePermissions }}
+{{- fail "brokers.volumePermissions needs fixed user and group ids; unset it, or unset platformAssignsIds" }}
+{{- end }}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
 {{- $replicas := dig "replicas" 2 $operator | int -}}
 apiVersion: apps/v1
 kind: Deployment
@@ -20,9 +24,7 @@ spec:
   template:
     metadata:
       labels: {{- include "strandline.labels" . | nindent 8 }}
-      {{- with $operator.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations: {{- merge (dict) ($operator.podAnnotations | default dict) $evictable | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "strandline.name" . }}
       automountServiceAccountToken: true
@@ -36,8 +38,10 @@ spec:
       {{- end }}
       securityContext:
         runAsNonRoot: true
+        {{- if not .Values.platformAssignsIds }}
         runAsUser: 10001
         runAsGroup: 10001
+        {{- end }}
         seccompProfile:
           type: RuntimeDefault
       containers:
@@ -64,6 +68,10 @@ spec:
               value: {{ hasKey $brokers "resources" | ternary (toJson $brokers.resources) "" | quote }}
             - name: STRANDLINE_OPERATOR_VOLUME_PERMISSIONS
               value: {{ dig "volumePermissions" "" $brokers | quote }}
+            {{- if .Values.platformAssignsIds }}
+            - name: STRANDLINE_OPERATOR_PLATFORM_ASSIGNS_IDS
+              value: "true"
+            {{- end }}
             - name: STRANDLINE_OPERATOR_NETWORK_POLICY
               value: {{ dig "networkPolicy" "" $brokers | quote }}
             - name: STRANDLINE_OPERATOR_RACK_KEYS

@@ -97,9 +97,6 @@ rules:
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [list, watch]
-- apiGroups: [apiextensions.k8s.io]
-  resources: [customresourcedefinitions]
-  verbs: [list, watch]
 {{ include "strandline.namespaceRules" . }}
 {{- end }}
 ---

@@ -22,7 +22,8 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.kubernetes_access import Access
 from strandline_broker.cluster.kubernetes_api import ApiLimits, KubernetesApi
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Object
+from strandline_broker.cluster.model import API_VERSION, CLUSTER, TOPIC, Object
+from strandline_broker.cluster.store import Unavailable
 from strandline_broker.cluster.tenancy import MAX_TENANTS
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.lease_monitor import Observation
@@ -48,6 +49,7 @@ _FIRST_RETRY_S: Final = 0.5
 _LAST_RETRY_S: Final = 5.0
 # The watches of one Cluster: its own, one for each of 100 `allowedNamespaces`, and two for each tenant.
 _WATCHES: Final = 132 + 2 * MAX_TENANTS
+_WATCHED_BY_KOPF: Final = frozenset({"clusters", "topics", "users"})
 
 
 class Application:
@@ -83,9 +85,10 @@ class Application:
         return self._lock.joined
 
     async def start(self) -> None:
-        """Stand by until this process is the active operator."""
-        self._spawn(self._supervise(self._stand_by, "the standby"))
+        """Wait for the CRDs, then stand by until this process is the active operator."""
         try:
+            await self._wait_for_crds()
+            self._spawn(self._supervise(self._stand_by, "the standby"))
             await self._lock.acquire()
         except asyncio.CancelledError:
             # Kopf runs no cleanup handlers after a cancelled startup.
@@ -157,6 +160,23 @@ class Application:
         """Hand a Topic or User to `Orphans` if its Cluster may be missing, or is in a namespace that may not allow it."""
         if namespace != cluster_namespace or (namespace, cluster_name) not in self._ended:
             self.orphans.enqueue(namespace, cluster_namespace, cluster_name)
+
+    async def _wait_for_crds(self) -> None:
+        """Return when the API server serves the resources that Kopf watches. Kopf looks for them only once."""
+        backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_LAST_RETRY_S)
+        while True:
+            try:
+                missing = _WATCHED_BY_KOPF - await self._client.served_resources(API_VERSION)
+            except Unavailable as error:
+                logger.warning("cannot check that the CRDs are installed; retrying: %s", error)
+            else:
+                if not missing:
+                    return
+                logger.warning(
+                    "waiting for the CRDs of %s; install them with: kubectl apply --server-side -f crds/",
+                    ", ".join(sorted(missing)),
+                )
+            await asyncio.sleep(backoff.next_s())
 
     async def _stand_by(self) -> None:
         await self._standby.run(self._active)

@@ -23,6 +23,7 @@ from strandline_broker.cluster.kubernetes_access import Access
 from strandline_broker.cluster.model import GROUP
 from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.application import Application
+from strandline_operator.kopf_app.connection import Connection, restarting_failed_watches
 from strandline_operator.kopf_app.deletion import DEADLINE_S
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 
@@ -47,14 +48,15 @@ class Backoffs:
             yield random.uniform(2.0, 4.0)  # noqa: S311 - no secret
 
 
-def configure(settings: kopf.OperatorSettings, namespace: str) -> None:
-    """Override Kopf's defaults. `namespace` is the only watched namespace, or empty for all."""
+def configure(settings: kopf.OperatorSettings) -> None:
+    """Override Kopf's defaults."""
     settings.peering.standalone = True  # Kopf's peering pauses operators but elects none; see `lock`.
     settings.persistence.finalizer = FINALIZER
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=GROUP)
     settings.persistence.diffbase_storage = kopf.AnnotationsDiffBaseStorage(prefix=GROUP, key="last-handled")
     settings.background.cancellation_polling = 1.0
-    settings.scanning.disabled = bool(namespace)  # Scanning needs permissions outside the namespace.
+    # Scanning would load every CRD of the Kubernetes cluster, which can exceed the operator's memory limit.
+    settings.scanning.disabled = True
     settings.posting.enabled = False  # `events` posts the Events; Kopf would post its log.
     # Watches that end during an API server restart reconnect quickly.
     settings.watching.reconnect_backoff = 0.5
@@ -69,14 +71,15 @@ def configure(settings: kopf.OperatorSettings, namespace: str) -> None:
 @kopf.on.login()
 def login(**kwargs: Any) -> kopf.ConnectionInfo | None:
     """Authenticate with the pod's ServiceAccount or a kubeconfig, without Kopf's optional client libraries."""
-    return kopf.login_with_service_account(**kwargs) or kopf.login_with_kubeconfig(**kwargs)
+    info = kopf.login_with_service_account(**kwargs) or kopf.login_with_kubeconfig(**kwargs)
+    return Connection.of(info) if info is not None else None
 
 
 @kopf.on.startup()
 async def start(settings: kopf.OperatorSettings, memo: kopf.Memo, **_: Any) -> None:
     """Become the active operator before anything is watched."""
     application: Application = memo.application
-    configure(settings, application.settings.namespace)
+    configure(settings)
     await application.start()
 
 
@@ -177,6 +180,7 @@ def run_operator(access: Access, settings: OperatorSettings, liveness_url: str |
 async def _run(application: Application, liveness_url: str | None) -> None:
     settings = application.settings
     async with contextlib.AsyncExitStack() as stack:
+        stack.enter_context(restarting_failed_watches())
         if liveness_url:
             server = http.serve(liveness_url, application.metrics.registry, application.is_ready)
             await stack.enter_async_context(server)

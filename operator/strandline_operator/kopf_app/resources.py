@@ -54,7 +54,7 @@ from strandline_operator.kubernetes.addresses import (
     needs_node,
     placement,
 )
-from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings, blueprint_of
+from strandline_operator.kubernetes.blueprint import TMP_VOLUME, Blueprint, OperatorSettings, blueprint_of
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import (
@@ -101,6 +101,9 @@ _MIN_REJECTION_DELAY_S: Final = 1.0
 _MAX_EXPLAINED_PODS: Final = 3
 # No object has this resourceVersion, so an apply with it creates a missing object but changes no existing one.
 NO_VERSION: Final = "1"
+# The cluster autoscaler removes no node with an emptyDir that this annotation does not list. The operator sets it on the
+# pods, because a change of the template would restart the brokers. A value from `spec.pod.annotations` stays.
+ANNOTATION_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 # Without these a new pod does not start, lacks permissions, or uses an object of another owner.
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
 _PAUSED: Final = Problem(
@@ -513,23 +516,28 @@ class ResourceLoop:
             if needs_node(blueprint) and node_name not in nodes:
                 nodes[node_name] = await self._client.get("Node", "", node_name)
             wanted = placement(blueprint, broker_id, nodes.get(node_name), services)
-            current = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_PLACEMENT, "{}")
+            current = pod["metadata"].get("annotations") or {}
             if wanted is None or wanted.count('"host"') < sum(one.external for one in blueprint.listeners):
                 complete = False
-            if wanted is not None and wanted != current:
-                await self._annotate(pod, wanted)
+            changes = (
+                {} if ANNOTATION_EVICTABLE_VOLUMES in current else {ANNOTATION_EVICTABLE_VOLUMES: TMP_VOLUME}
+            )
+            if wanted is not None and wanted != current.get(ANNOTATION_PLACEMENT, "{}"):
+                changes[ANNOTATION_PLACEMENT] = wanted
+            if changes:
+                await self._annotate(pod, changes)
         return complete
 
-    async def _annotate(self, pod: Object, wanted: str) -> None:
+    async def _annotate(self, pod: Object, annotations: Mapping[str, str]) -> None:
         metadata = pod["metadata"]
-        patch = {"metadata": {"uid": metadata["uid"], "annotations": {ANNOTATION_PLACEMENT: wanted}}}
+        patch = {"metadata": {"uid": metadata["uid"], "annotations": annotations}}
         try:
             await self._client.merge("Pod", self._namespace, metadata["name"], patch)
         except ApiRejection as rejection:
             if rejection.code not in (404, 409):  # The pod was replaced.
                 raise
         else:
-            logger.info("the placement of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
+            logger.info("annotated pod %s/%s: %s", self._namespace, metadata["name"], annotations)
 
     def _report_status(
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]

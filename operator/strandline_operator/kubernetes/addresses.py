@@ -121,11 +121,16 @@ def _node_port(service: Object) -> int | None:
 
 
 def node_address(node: Object) -> str | None:
-    """Return the node address that external clients use."""
-    addresses = {
-        entry["type"]: entry["address"] for entry in (node.get("status") or {}).get("addresses") or ()
-    }
-    return next((addresses[kind] for kind in _ADDRESS_TYPES if kind in addresses), None)
+    """Return the node address that external clients use. The first address of a type is the node's primary one."""
+    entries = (node.get("status") or {}).get("addresses") or ()
+    return next(
+        (entry["address"] for kind in _ADDRESS_TYPES for entry in entries if entry["type"] == kind), None
+    )
+
+
+def host_and_port(host: str, port: int) -> str:
+    """Return `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def listener_statuses(
@@ -180,9 +185,9 @@ def _addresses(
     if listener.type == LOAD_BALANCER:
         service = services.get(bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}"))
         host = balancer_host(service) if service is not None else None
-        return [f"{host}:{listener.port}"] if host else []
+        return [host_and_port(host, listener.port)] if host else []
     places = (place.get(listener.name) for place in advertised)
-    found = dict.fromkeys(f"{place['host']}:{place['port']}" for place in places if place)
+    found = dict.fromkeys(host_and_port(place["host"], place["port"]) for place in places if place)
     return list(found)[:_MAX_ADDRESSES]
 
 

@@ -106,9 +106,10 @@ class OperatorSettings:
 
     `namespace` is the only namespace to watch, or empty for all. `own_namespace` has the operator's pods and Lease.
     `cluster_domain` is the DNS domain of Services. `volume_permissions` adds a root init container that changes the
-    owner of each volume, for storage that ignores fsGroup (hostPath). `rack_keys` are the node labels that Clusters may
-    use as racks. `clusters_at_once` limits how many Clusters restart brokers concurrently after the operator or its
-    settings change. The `allow` fields make up `pod_permissions`.
+    owner of each volume, for storage that ignores fsGroup (hostPath). `platform_assigns_ids` leaves the user, the group
+    and fsGroup of pods unset. `rack_keys` are the node labels that Clusters may use as racks. `clusters_at_once` limits
+    how many Clusters restart brokers concurrently after the operator or its settings change. The `allow` fields make up
+    `pod_permissions`.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.1.0"
@@ -120,6 +121,7 @@ class OperatorSettings:
     cluster_domain: str = "cluster.local"
     resources: dict[str, Any] = field(default_factory=lambda: dict(_DEFAULT_RESOURCES))
     volume_permissions: bool = False
+    platform_assigns_ids: bool = False
     network_policy: bool = True
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
     clusters_at_once: int = 1
@@ -156,12 +158,17 @@ class OperatorSettings:
                 f"{ENVIRONMENT_PREFIX}IMAGE_PULL_POLICY: {values['image_pull_policy']!r} is not one of "
                 f"{', '.join(_PULL_POLICIES)}"
             )
+        if values.get("platform_assigns_ids") and values.get("volume_permissions"):
+            raise SettingsError(
+                f"{ENVIRONMENT_PREFIX}VOLUME_PERMISSIONS needs fixed user and group ids; unset it, or unset "
+                f"{ENVIRONMENT_PREFIX}PLATFORM_ASSIGNS_IDS"
+            )
         return cls(**values)
 
 
 def _converted(name: str, text: str) -> Any:
     key = f"{ENVIRONMENT_PREFIX}{name.upper()}"
-    if name in ("volume_permissions", "network_policy", *_PERMISSION_SWITCHES):
+    if name in ("volume_permissions", "platform_assigns_ids", "network_policy", *_PERMISSION_SWITCHES):
         if text.lower() not in ("true", "false"):
             raise SettingsError(f"{key}: {text!r} is neither true nor false")
         return text.lower() == "true"

@@ -18,6 +18,7 @@ from strandline_broker.cluster.kubernetes_api import (
     Denied,
     KubernetesApi,
     LineSplitter,
+    NotServed,
     error_in_stream,
 )
 from strandline_broker.cluster.model import KINDS, NAMESPACE, Object
@@ -77,6 +78,14 @@ class KubernetesClient:
 
     def __init__(self, api: KubernetesApi) -> None:
         self._api = api
+
+    async def served_resources(self, api_version: str) -> set[str]:
+        """Return the plural names that the API server serves in a group and version. This needs no permission."""
+        try:
+            found = await self._api.request("GET", f"/apis/{api_version}")
+        except NotServed:
+            return set()
+        return {resource["name"] for resource in found["resources"]}
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
         """Return the object, or None if it does not exist."""

@@ -497,6 +497,7 @@ def merged_template(blueprint: Blueprint) -> MergedTemplate:
 
 def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     settings = blueprint.settings
+    ids = () if settings.platform_assigns_ids else ("runAsUser", "runAsGroup", "fsGroup")
     spec: dict[str, Any] = {
         "serviceAccountName": service_account_name(blueprint),
         "automountServiceAccountToken": True,
@@ -505,9 +506,7 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
         "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _SHUTDOWN_MARGIN_S,
         "securityContext": {
             "runAsNonRoot": True,
-            "runAsUser": USER_ID,
-            "runAsGroup": USER_ID,
-            "fsGroup": USER_ID,
+            **dict.fromkeys(ids, USER_ID),
             # A recursive ownership change of a large volume would add minutes to every start.
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},

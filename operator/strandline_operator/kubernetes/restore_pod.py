@@ -13,11 +13,15 @@ from strandline_broker.cluster.model import GROUP, LABEL_CLUSTER, Object
 from strandline_broker.cluster.restore_status import BootstrapSpec
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
+from strandline_operator.validation.quantity import parse_quantity
 
 LABEL_RESTORES: Final = f"{GROUP}/restores"
 _SOURCE_KEYS_DIRECTORY: Final = "/etc/strandline/source-credentials"
 _SOURCE_CA_DIRECTORY: Final = "/etc/strandline/source-ca"
 _BROKER_ONLY: Final = ("ports", "startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
+_STORAGE: Final = "ephemeral-storage"
+# The temporary files of a restore (`strandline_tiered.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
+STORAGE_REQUEST: Final = "5Gi"
 
 
 def restore_set_name(cluster: str) -> str:
@@ -83,6 +87,7 @@ def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
     # Objects from another bucket pass through temporary files, which are too large for /tmp.
     environment = [one for one in container["env"] if one["name"] != "TMPDIR"]
     container["env"] = [*environment, {"name": "TMPDIR", "value": objects.VOLUME_DIRECTORY}]
+    container["resources"] = _with_storage(container["resources"])
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
     spec = {
         key: value
@@ -99,4 +104,18 @@ def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
     return spec | {
         "containers": [container],
         "volumes": [*volumes, {"name": DATA_VOLUME, "emptyDir": {}}, *source.values()],
+    }
+
+
+def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
+    """Return the brokers' resources with room for the emptyDir. Without it, the kubelet could evict the pod repeatedly."""
+
+    def raised(amounts: dict[str, Any]) -> dict[str, Any]:
+        return amounts | {_STORAGE: max(STORAGE_REQUEST, str(amounts.get(_STORAGE, 0)), key=parse_quantity)}
+
+    limits = resources.get("limits") or {}
+    return {
+        **resources,
+        "requests": raised(resources.get("requests") or {}),
+        **({"limits": raised(limits)} if _STORAGE in limits else {}),
     }

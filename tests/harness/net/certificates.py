@@ -37,8 +37,14 @@ class Authority:
         name: str = "test authority",
         hosts: tuple[str, ...] = ("localhost",),
         parent: Authority | None = None,
+        *,
+        identifiers: bool = True,
     ) -> None:
-        """`hosts` are the names of all servers that get a certificate. With `parent`, this is an intermediate CA."""
+        """`hosts` are the names of all servers that get a certificate. With `parent`, this is an intermediate CA.
+
+        Without `identifiers`, certificates lack the extensions that strict verification requires.
+        """
+        self._identifiers = identifiers
         self._folder = folder
         self._hosts = hosts
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -56,7 +62,7 @@ class Authority:
             *map(x509.DNSName, self._hosts),
             x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
         ]
-        return (
+        builder = (
             x509.CertificateBuilder()
             .subject_name(subject)
             .issuer_name(self._name)
@@ -66,8 +72,12 @@ class Authority:
             .not_valid_after(now + datetime.timedelta(days=1))
             .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
-            # Python 3.13 verifies strictly by default, and then requires the next three extensions.
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        )
+        if not self._identifiers:
+            return builder.sign(self._key, hashes.SHA256())
+        return (
+            # Python 3.13 verifies strictly by default, and then requires these three extensions.
+            builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
             )

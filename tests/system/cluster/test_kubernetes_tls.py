@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import ssl
 from pathlib import Path
 from typing import Any
 
+import kopf
 import pytest
 from aiohttp import web
 from tests.harness.cluster.kubeconfig import write_kubeconfig
 from tests.harness.cluster.support import run
 from tests.harness.net.certificates import Authority
 
+from strandline_broker.authentication.token_issuer import _trust
 from strandline_broker.cluster.kubernetes_access import (
     Access,
     from_kubeconfig,
+    from_pod,
 )
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.store import Unavailable
+from strandline_operator.kopf_app.connection import Connection
 
 
 def test_certificates_of_both_sides_are_checked(tmp_path: Path) -> None:
@@ -67,3 +72,44 @@ def test_certificates_of_both_sides_are_checked(tmp_path: Path) -> None:
         await runner.cleanup()
 
     run(body())
+
+
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> None:
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    connecting = client.wrap_bio(to_client, to_server, server_hostname=host)
+    for side in (connecting, server.wrap_bio(to_server, to_client, server_side=True)):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    connecting.do_handshake()
+
+
+def test_every_client_accepts_a_ca_without_key_identifiers(tmp_path, monkeypatch):
+    create = ssl.create_default_context
+
+    def as_in_python_3_13(*arguments, **options):
+        context = create(*arguments, **options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "localhost")
+    authority = Authority(tmp_path, identifiers=False)
+    files = authority.issue("server", "kube-apiserver")
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(files.cert_path, files.key_path)
+    ca = str(authority.ca_path.rename(tmp_path / "ca.crt"))
+    for name in ("token", "namespace"):
+        (tmp_path / name).write_text("text")
+    info = kopf.ConnectionInfo(server="https://localhost", ca_path=ca)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(info.as_ssl_context(), server, "localhost")
+    kubeconfig = write_kubeconfig(tmp_path, {"server": info.server, "certificate-authority": ca}, {})
+    for client in (
+        from_pod(tmp_path).tls,
+        from_kubeconfig(kubeconfig).tls,
+        Connection.of(info).as_ssl_context(),
+        _trust(ca),
+    ):
+        handshake(client, server, "localhost")
+        with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+            handshake(client, server, "other")

@@ -10,8 +10,8 @@ from typing import Any
 
 import orjson
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import Object
+from strandline_broker.cluster.kubernetes_api import ApiRejection, NotServed
+from strandline_broker.cluster.model import API_VERSION, KINDS, Object
 from strandline_broker.cluster.store import Unavailable
 
 Body = dict[str, Any]
@@ -25,6 +25,8 @@ class FakeApi:
         self.writes: list[tuple[str, str]] = []
         self.whole_reads: list[str] = []
         self.away = False
+        # API versions whose CRDs are not installed.
+        self.unserved: set[str] = set()
         # Errors to raise on writes, keyed by a substring of the path.
         self.refusals: dict[str, Exception] = {}
         # Called with path and object after every write.
@@ -47,6 +49,10 @@ class FakeApi:
         await asyncio.sleep(0)
         if self.away:
             raise Unavailable("away")
+        if any(path.startswith(f"/apis/{version}") for version in self.unserved):
+            raise NotServed("the API server returned 404 page not found")
+        if path == f"/apis/{API_VERSION}":
+            return {"resources": [{"name": info.plural} for info in KINDS.values()]}
         for refused, error in self.refusals.items():
             if refused in path and method != "GET" and not (query or {}).get("dryRun"):
                 raise error

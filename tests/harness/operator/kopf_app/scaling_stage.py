@@ -57,7 +57,7 @@ STEP_S = 0.1
 END_S = 0.3
 RENEWAL_S = 1.0
 # The numbers of the operator's writes during one scaling operation.
-WRITES = range(1, 114)
+WRITES = range(1, 130)
 
 
 class Stage:
@@ -183,7 +183,7 @@ class Stage:
                 await self.api.put(f"{PODS}/demo-broker-{broker_id}", running_pod(broker_id))
         for broker_id, pod in pods.items():
             if broker_id >= places and not pod["metadata"].get("deletionTimestamp"):
-                ending = {**pod, "metadata": {**pod["metadata"], "deletionTimestamp": "now"}}
+                ending = {**pod, "metadata": {**pod["metadata"], "deletionTimestamp": "2999-01-01T00:00:00Z"}}
                 await self.api.put(f"{PODS}/demo-broker-{broker_id}", ending)
                 self.loop.call_later(END_S, lambda one=broker_id: self.loop.create_task(self.end(one)))
 

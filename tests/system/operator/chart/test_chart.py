@@ -316,3 +316,20 @@ def test_pod_permissions_are_off_unless_a_value_sets_them() -> None:
         ("allowedCapabilities={CHOWN,KILL}", PodPermissions(capabilities=("CHOWN", "KILL"))),
     ):
         assert permissions("--set", f"brokers.podTemplate.{value}") == expected
+
+
+@needs_helm
+def test_the_platform_can_assign_the_ids_of_all_pods() -> None:
+    def ids(objects: list[Object]) -> list[int]:
+        settings = OperatorSettings.from_environment(environment(objects))
+        brokers = of_kind(children(blueprint_of_spec(settings=settings)), "StatefulSet")
+        pods = [obj["spec"]["template"]["spec"] for obj in (*of_kind(objects, "Deployment"), *brokers)]
+        assert all(pod["securityContext"]["runAsNonRoot"] for pod in pods)
+        contexts = [part["securityContext"] for pod in pods for part in (pod, *pod["containers"])]
+        return [
+            found[key] for found in contexts for key in ("runAsUser", "runAsGroup", "fsGroup") if key in found
+        ]
+
+    assert ids(installed()) == [10001] * 5
+    assert ids(rendered("--set=platformAssignsIds=true")) == []
+    assert "needs fixed user" in helm("--set=platformAssignsIds=true,brokers.volumePermissions=true").stderr

@@ -12,14 +12,12 @@ from strandline_operator.kubernetes.blueprint import OperatorSettings
 
 def test_kopf_gets_the_tuned_settings() -> None:
     settings = kopf.OperatorSettings()
-    configure(settings, "shop")
+    configure(settings)
     assert settings.peering.standalone
     assert settings.scanning.disabled
     assert settings.queueing.worker_limit is None, "with one, a thousand Topics come in at a crawl"
     assert settings.persistence.finalizer == "strandline.io/cluster"
     assert max(settings.queueing.error_delays) <= 5
-    configure(settings, "")
-    assert not settings.scanning.disabled
 
 
 def test_the_operator_survives_an_api_server_outage() -> None:

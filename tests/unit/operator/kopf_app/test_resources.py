@@ -516,3 +516,24 @@ def test_nothing_is_tried_again_in_a_namespace_that_is_being_deleted() -> None:
             assert not [path for path in b.api.objects if "/secrets/" in path]
 
     virtual_run.run(scenario())
+
+
+def test_the_autoscaler_may_evict_brokers_without_a_change_of_their_template() -> None:
+    key = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+
+    async def scenario() -> None:
+        async with bench() as b:
+            await b.until(lambda: ROOT in b.api.objects)
+            scheduled = {"spec": {"nodeName": "node"}}
+            own = pod(0) | scheduled
+            own["metadata"]["annotations"] = {key: "tmp,cache"}
+            await b.api.put(f"{PODS}/demo-broker-0", own)
+            await b.api.put(f"{PODS}/demo-broker-1", pod(1) | scheduled)
+            await b.until(lambda: b.api.objects[f"{PODS}/demo-broker-1"]["metadata"].get("annotations"))
+            found = [b.api.objects[f"{PODS}/demo-broker-{i}"]["metadata"]["annotations"][key] for i in (0, 1)]
+            assert found == ["tmp,cache", "tmp"]
+            template = b.api.objects[ROOT]["spec"]["template"]
+            assert key not in template["metadata"]["annotations"]
+            assert [one["name"] for one in template["spec"]["volumes"] if "emptyDir" in one] == ["tmp"]
+
+    virtual_run.run(scenario())

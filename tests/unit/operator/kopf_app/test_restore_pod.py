@@ -2,7 +2,9 @@
 
 import asyncio
 
+import pytest
 from tests.harness.operator.kopf_app.bench import ROOT, bench
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
 from strandline_broker.cluster.patches import annotate_state
@@ -13,7 +15,11 @@ from strandline_broker.cluster.restore_status import (
     RestorePhase,
     RestoreStatus,
 )
+from strandline_operator.kubernetes.restore_pod import restore_children
+from strandline_operator.validation.quantity import parse_quantity
+from strandline_tiered.spool import SPOOL_BYTES
 
+STORAGE = "ephemeral-storage"
 RESTORE = ROOT.replace("demo-broker", "demo-restore")
 ROLE = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop/roles/demo-broker"
 TIERING = {"bucket": "events", "prefix": "staging", "region": "eu", "credentialsSecret": {"name": "own"}}
@@ -96,3 +102,18 @@ def test_a_source_on_another_server_inherits_no_credentials():
 
     assert source() == {"bucket": "events", "region": "eu", "credentialsSecret": {"name": "own"}}
     assert source(endpointUrl="https://other") == {"bucket": "events", "endpointUrl": "https://other"}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({"requests": {"cpu": "1"}}, {"requests": {"cpu": "1", STORAGE: "5Gi"}}),
+        ({"limits": {STORAGE: "100Mi"}}, {"requests": {STORAGE: "5Gi"}, "limits": {STORAGE: "5Gi"}}),
+        ({"requests": {STORAGE: "20G"}}, {"requests": {STORAGE: "20G"}}),
+    ],
+)
+def test_the_restore_pod_requests_room_for_its_temporary_files(given, expected):
+    blueprint = blueprint_of_spec({"tiering": TIERING, "pod": {"resources": given}})
+    (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
+    assert container["resources"] == expected
+    assert parse_quantity(expected["requests"][STORAGE]) > SPOOL_BYTES

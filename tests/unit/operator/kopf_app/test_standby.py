@@ -285,3 +285,19 @@ def test_the_operator_runs_the_reconciler_of_a_kind_in_the_table(monkeypatch):
             assert (await stage.store.get("Widget", "one"))["status"]["brokers"] == 3
 
     virtual_run.run(scenario())
+
+
+def test_an_operator_that_starts_before_its_crds_waits_for_them(monkeypatch, caplog):
+    async def scenario():
+        stage = Stage(monkeypatch)
+        stage.api.unserved.add("strandline.io/v1alpha1")
+        starting = asyncio.create_task(stage.second.start())
+        await asyncio.sleep(60)
+        assert not stage.second.is_ready()
+        assert "waiting for the CRDs of clusters, topics, users" in caplog.text
+        stage.api.unserved.clear()
+        await starting
+        assert stage.second.is_ready()
+        await stage.second.stop()
+
+    virtual_run.run(scenario())

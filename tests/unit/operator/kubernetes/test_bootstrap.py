@@ -10,6 +10,7 @@ from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
     listener_statuses,
+    node_address,
 )
 
 PLAIN = {"name": "PLAIN", "port": 9092}
@@ -62,3 +63,18 @@ def test_a_load_balancer_has_one_address_for_all() -> None:
     ready: Object = {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.9"}]}}}
     (status,) = listener_statuses(blueprint, {"demo-bootstrap-out": ready}, [])
     assert status["bootstrap"] == "203.0.113.9:9094"
+
+
+def test_ipv6_addresses_have_brackets() -> None:
+    blueprint = blueprint_of_spec({"listeners": [outside("NodePort")]})
+    placed = pod(0, '{"advertised": {"OUT": {"host": "fd00::5", "port": 30001}}}')
+    assert listener_statuses(blueprint, {}, [placed])[0]["bootstrap"] == "[fd00::5]:30001"
+    blueprint = blueprint_of_spec({"listeners": [outside("LoadBalancer")]})
+    services = {"demo-bootstrap-out": {"status": {"loadBalancer": {"ingress": [{"ip": "fd00::9"}]}}}}
+    assert listener_statuses(blueprint, services, [])[0]["bootstrap"] == "[fd00::9]:9094"
+
+
+def test_a_node_is_reached_at_its_first_address_of_the_best_type() -> None:
+    entries = [("Hostname", "node"), ("InternalIP", "10.0.0.5"), ("InternalIP", "fd00::5")]
+    addresses = [{"type": kind, "address": address} for kind, address in entries]
+    assert node_address({"status": {"addresses": addresses}}) == "10.0.0.5"
