@@ -2129,6 +2129,28 @@ spec:
                 stored:
                   description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
+                problems:
+                  description: What brokers report as wrong, with one entry for each reason. Unset if nothing is.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  maxItems: 16
+                  items:
+                    type: object
+                    required: [reason, message, nextStep]
+                    properties:
+                      reason:
+                        description: Machine-readable reason in CamelCase.
+                        type: string
+                      message:
+                        description: The affected partitions and brokers, and the cause of the oldest problem.
+                        type: string
+                      nextStep:
+                        description: What to do.
+                        type: string
+                      since:
+                        description: When the oldest problem was first reported.
+                        type: string
+                        format: date-time
                 conditions:
                   description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array

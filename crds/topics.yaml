@@ -717,6 +717,96 @@ spec:
                 stored:
                   description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
+                verified:
+                  description: When scrubs last checked the whole topic. A time is updated at most once an hour.
+                  type: object
+                  properties:
+                    volume:
+                      description: Every replica has been verified since this time. Unset until all have been.
+                      type: string
+                      format: date-time
+                    bucket:
+                      description: Every partition in the bucket has been verified since this time. Unset until all have been.
+                      type: string
+                      format: date-time
+                repaired:
+                  description: The five most recent repairs of damaged or missing copies, newest first.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  maxItems: 5
+                  items:
+                    type: object
+                    required: [time, partition, broker, tier, message]
+                    properties:
+                      time:
+                        description: When the broker reported it.
+                        type: string
+                        format: date-time
+                      partition:
+                        description: Number of the partition.
+                        type: integer
+                        format: int32
+                      broker:
+                        description: Id of the broker.
+                        type: integer
+                        format: int32
+                      tier:
+                        description: Where the damaged or missing copy was.
+                        type: string
+                        enum: [volume, bucket]
+                      message:
+                        description: The affected records or file.
+                        type: string
+                lost:
+                  description: The five most recent losses of records that had no good copy, newest first.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  maxItems: 5
+                  items:
+                    type: object
+                    required: [time, partition, broker, tier, message]
+                    properties:
+                      time:
+                        description: When the broker reported it.
+                        type: string
+                        format: date-time
+                      partition:
+                        description: Number of the partition.
+                        type: integer
+                        format: int32
+                      broker:
+                        description: Id of the broker.
+                        type: integer
+                        format: int32
+                      tier:
+                        description: Where the damaged or missing copy was.
+                        type: string
+                        enum: [volume, bucket]
+                      message:
+                        description: The affected records or file.
+                        type: string
+                problems:
+                  description: What brokers report as wrong, with one entry for each reason. Unset if nothing is.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  maxItems: 16
+                  items:
+                    type: object
+                    required: [reason, message, nextStep]
+                    properties:
+                      reason:
+                        description: Machine-readable reason in CamelCase.
+                        type: string
+                      message:
+                        description: The affected partitions and brokers, and the cause of the oldest problem.
+                        type: string
+                      nextStep:
+                        description: What to do.
+                        type: string
+                      since:
+                        description: When the oldest problem was first reported.
+                        type: string
+                        format: date-time
                 conditions:
                   description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array

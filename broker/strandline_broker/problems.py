@@ -136,17 +136,26 @@ class Problems:
         """Return when a scrub last finished, or None if none has since the broker started."""
         return self._verified_ms.get(partition, {}).get(tier)
 
+    def verifications(self) -> Iterator[tuple[PartitionId, Tier, int]]:
+        """Yield each partition and tier that a scrub has finished, with the time."""
+        for partition, times in self._verified_ms.items():
+            for tier, at_ms in times.items():
+                yield partition, tier, at_ms
+
     def __iter__(self) -> Iterator[Problem]:
         """Yield the open problems, by kind and then oldest first."""
         for problems in self._open.values():
             yield from problems.values()
 
     def prune(self, is_hosted: Callable[[PartitionId], bool], is_led: Callable[[PartitionId], bool]) -> None:
-        """Forget partitions that have left this broker, and the leader's problems of those that it no longer leads."""
+        """Drop the problems of partitions that have left this broker, and the leader's of those that it no longer leads."""
         for kind, problems in self._open.items():
             applies = is_led if kind in _LEADER_ONLY else is_hosted
             for partition, key in list(problems):
                 if partition is not None and not applies(partition):
                     del problems[partition, key]
+
+    def prune_verifications(self, is_hosted: Callable[[PartitionId], bool]) -> None:
+        """Forget when the partitions that have left this broker were verified."""
         for partition in [partition for partition in self._verified_ms if not is_hosted(partition)]:
             del self._verified_ms[partition]

@@ -1,4 +1,4 @@
-"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus) and `/v1/{partitions,storage,tiers}` (JSON).
+"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus) and `/v1/{partitions,problems,storage,tiers}`.
 
 `/` serves the web front end (`monitoring.assets`), which displays `/v1/overview` and `/v1/topics/NAME` (see
 `monitoring.overview`). No route returns records or ACLs.
@@ -27,6 +27,7 @@ from strandline_broker.monitoring.metrics import (
     count_partitions,
 )
 from strandline_broker.monitoring.overview import Overview
+from strandline_broker.monitoring.problem_report import problem_report, verification_report
 from strandline_broker.monitoring.reports import RateSampler, TierReport, report, storage_report
 
 if TYPE_CHECKING:
@@ -106,6 +107,8 @@ class HttpServer:
         self._overview = Overview(broker, self._sampler, self._lags.get, _slices, self._report)
         self._shares = _Cached(self._overview.share, now, ttl_s)
         self._overviews = _Cached(self._overview.build, now, ttl_s, lambda: self._overview.min_ttl_s)
+        self._problems = _Cached(self._report_problems, now, ttl_s)
+        self._verifications = _Cached(self._report_verifications, now, ttl_s)
         self._topics = _Cached(self._report_topics, now, ttl_s)
         per_topic = functools.lru_cache(_CACHED_TOPICS)
         self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
@@ -123,6 +126,7 @@ class HttpServer:
         app.router.add_get("/readyz", self._readyz)
         app.router.add_get("/metrics", self._show_metrics)
         app.router.add_get("/v1/partitions", self._partitions)
+        app.router.add_get("/v1/problems", self._show_problems)
         app.router.add_get("/v1/storage", self._storage)
         app.router.add_get("/v1/tiers", self._tiers)
         runner = web.AppRunner(
@@ -302,6 +306,20 @@ class HttpServer:
             now = broker.clock.monotonic()
             rows += report(partitions_slice, self._sampler, now, broker.tiering, broker.replication.copying)
         return rows
+
+    async def _show_problems(self, request: web.Request) -> web.Response:
+        """Respond with the problems. `?verified` adds the times of the scrubs, which have a row for each topic."""
+        shown = await self._problems.get()
+        if "verified" in request.query:
+            shown = {**shown, "verified": await self._verifications.get()}
+        return web.Response(body=orjson.dumps(shown), content_type="application/json")
+
+    async def _report_problems(self) -> dict[str, Any]:
+        broker = self._broker
+        return problem_report(broker.config.broker_id, broker.problems, broker.view, broker.clock.now_ms())
+
+    async def _report_verifications(self) -> list[dict[str, Any]]:
+        return verification_report(self._broker.config.broker_id, self._broker.problems, self._broker.view)
 
     async def _storage(self, _: web.Request) -> web.Response:
         broker = self._broker

@@ -32,8 +32,10 @@ from prometheus_client.registry import Collector
 
 from strandline_broker import limits
 from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.monitoring.problem_report import count_problems
 from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
+from strandline_broker.problems import Tier
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
 from strandline_broker.wire.apis import ApiKey
@@ -121,6 +123,33 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Times that the disk stopped accepting writes.",
         lambda broker: broker.storage.health.failures,
+    ),
+    _Row(
+        "strandline_tier_bucket_usable",
+        _GAUGE,
+        "1 while the bucket responds and supports all required operations.",
+        lambda broker: broker.bucket_watch.is_usable if broker.bucket_watch is not None else None,
+    ),
+    _Row(
+        "strandline_problems",
+        _GAUGE,
+        "Open problems of this broker. The topic is empty if a problem concerns the whole broker.",
+        lambda broker: count_problems(broker.problems, broker.view),
+        ("reason", "topic"),
+    ),
+    _Row(
+        "strandline_repairs",
+        _COUNTER,
+        "Damaged or missing copies that were replaced from a good one.",
+        lambda broker: {tier.value: broker.problems.repairs[tier] for tier in Tier},
+        "tier",
+    ),
+    _Row(
+        "strandline_losses",
+        _COUNTER,
+        "Times that records were damaged or missing and no good copy existed.",
+        lambda broker: {tier.value: broker.problems.losses[tier] for tier in Tier},
+        "tier",
     ),
     _Row(
         "strandline_background_failures",
@@ -790,12 +819,6 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
         _GAUGE,
         "Memory used to cache data from the bucket.",
         lambda tiering: tiering.reader.cached_bytes,
-    ),
-    _Row(
-        "strandline_tier_bucket_usable",
-        _GAUGE,
-        "1 if the bucket supports all required operations.",
-        lambda tiering: tiering.capabilities.usable if tiering.capabilities is not None else None,
     ),
     _Row(
         "strandline_tier_requests",

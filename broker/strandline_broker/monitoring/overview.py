@@ -42,6 +42,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.errors import KafkaError
+from strandline_broker.monitoring import problem_report
 from strandline_broker.monitoring.group_lag import GroupLag
 
 if TYPE_CHECKING:
@@ -93,6 +94,8 @@ POSITIVE: Final = ("TieringReachable", "TieringProtected")
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 
 NEXT_STEPS: Final[Mapping[str, str]] = {
+    **problem_report.NEXT_STEPS,
+    "BrokersNotReporting": "Check the broker's log, and that the operator may connect to its HTTP port.",
     "Applying": "Wait: the operator is applying the change.",
     "ClusterNotFound": "Create the Cluster that the Topic names, or correct clusterRef.",
     "NamespaceNotAllowed": "Add the namespace to its Cluster's tenants, or, for trusted Users, to allowedNamespaces.",
@@ -558,8 +561,22 @@ def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:
 
 
 def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
-    """Yield each distinct problem in an object's conditions, with advice."""
-    conditions: list[Object] = list(status.get("conditions") or ())
+    """Yield each distinct problem in an object's status, with advice."""
+    entries = status.get("problems") or ()
+    for entry in entries:
+        yield {
+            "object": name,
+            "reason": entry["reason"],
+            "message": entry["message"],
+            "step": entry["nextStep"],
+        }
+    # Conditions repeat these entries.
+    repeated = tuple(entry["message"] for entry in entries)
+    conditions: list[Object] = [
+        condition
+        for condition in status.get("conditions") or ()
+        if not condition.get("message", "").startswith(repeated)
+    ]
     failing = [
         condition
         for condition in conditions

@@ -61,6 +61,7 @@ from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.loop_delay import LoopDelay
+from strandline_broker.server.problem_watch import ProblemWatch
 from strandline_broker.server.registration import (
     Registration,
     take_lease,
@@ -72,6 +73,7 @@ from strandline_broker.server.replication import Replication
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, write_incarnation
 from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
+from strandline_broker.tiering import successor_watch
 from strandline_broker.tiering.bucket import BucketKeeper, Tiering
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
@@ -180,6 +182,7 @@ class Broker:
         self._bucket = bucket
         self.tiering: Tiering | None = None
         self.keeper: BucketKeeper | None = None
+        self.bucket_watch: BucketWatch | None = None
         self.cleaning: CleaningService | None = None
         self.share_delivery: ShareDelivery | None = None
         """None until a share consumer has sent a request to this broker."""
@@ -307,6 +310,7 @@ class Broker:
         await self.replicas.reconcile()
         self._start_upkeep()
         self._start_cleaning()
+        self._watch_problems()
         if prepare is not None and not self.replication.is_awaited():
             await wait_unless_needed(prepare(), self.view, self.replication.is_awaited)
         await self._registration.keeper.set_state(BrokerPhase.RUNNING)
@@ -458,14 +462,14 @@ class Broker:
             )
             self.keeper.start(self.tasks)
             self.tasks.keep(self.disk_watch.run)
-            watch = BucketWatch(
+            self.bucket_watch = BucketWatch(
                 self.tiering,
                 config.tiering_max_unuploaded_age_ms,
                 pressure=self.disk_watch.pressure,
                 lease_keeper=self._registration.keeper,
                 clock=self.clock,
             )
-            self.tasks.keep(watch.run)
+            self.tasks.keep(self.bucket_watch.run)
             flushes = FlushService(
                 self.tiering,
                 self.keeper,
@@ -493,6 +497,22 @@ class Broker:
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_stuck_transactions)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
+
+    def _watch_problems(self) -> None:
+        produce, fetch = self.handlers.produce, self.handlers.fetch
+        ProblemWatch(
+            self.config.broker_id,
+            self.problems,
+            view=self.view,
+            produce=produce,
+            fetch=fetch,
+            clock=self.clock,
+        ).start(self.tasks)
+        if self.tiering is not None and self.keeper is not None:
+            watch = successor_watch.SuccessorWatch(
+                self.tiering.store, self.keeper.record, self.problems, self.clock
+            )
+            self.tasks.every(successor_watch.POLL_INTERVAL_S, watch.poll)
 
     async def _pace_copying(self) -> None:
         produced = self.server.metrics.durations[ApiKey.PRODUCE].counts

@@ -131,6 +131,12 @@ class BucketWatch:
         self._clock = clock
         self.findings = BucketFindings(max_unuploaded_age_ms, clock.monotonic(), clock.now_ms())
 
+    @property
+    def is_usable(self) -> bool | None:
+        """Whether the bucket responds and has passed the probe, or None if neither is known yet."""
+        state = self.findings.report(self._tiering.capabilities, self._pressure.level.value).bucket
+        return state == BUCKET_READY if state else None
+
     async def run(self) -> None:
         """Watch until cancelled."""
         async with asyncio.TaskGroup() as group:

@@ -150,8 +150,8 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row], partitions:
     click.echo(
         f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {plural(found['topics'], 'topic')}, "
         f"{plural(partitions, 'partition')}, "
-        f"{shown.get('underReplicated', 0)} under-replicated, {shown.get('underMinIsr', 0)} under min.insync.replicas, "
-        f"{shown.get('offline', 0)} offline, {shown.get('reassigning', 0)} being reassigned"
+        f"{shown.get('underReplicated', '?')} under-replicated, {shown.get('underMinIsr', '?')} under min.insync.replicas, "
+        f"{shown.get('offline', '?')} offline, {shown.get('reassigning', '?')} being reassigned"
     )
     click.echo(format_table(summary.BROKER_COLUMNS, brokers))
     bucket = summary.bucket_line(shown)

@@ -25,9 +25,11 @@ from strandline_broker.cluster.model import (
 from strandline_cli.output import plural
 from strandline_cli.store.layout import INTERNAL_LISTENER
 from strandline_operator.controller.conditions import Reason
+from strandline_operator.controller.health import describe
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.restore import RESTORED
 from strandline_operator.controller.status import (
+    BUCKET_UNUSABLE,
     DISK_PRESSURE,
     POSITIVE,
     PROTECTED,
@@ -55,6 +57,11 @@ _PROTECTION = {
     UPLOADS_PENDING: "empty so far: segments are uploaded when they are full or ten minutes old",
     "RecordsLost": "records are lost",
     "PartitionsStuck": "partitions are stuck",
+    "UploadsLate": "uploads are late",
+    BUCKET_UNUSABLE: "uploads cannot be confirmed",
+    Reason.UPLOADS_FAILING: "uploads are failing",
+    Reason.OBJECT_DAMAGED: "objects are damaged",
+    Reason.SUPERSEDED: "a restored cluster has superseded this one",
 }
 
 
@@ -342,10 +349,17 @@ def condition(status: Mapping[str, Any], kind: str) -> dict[str, Any]:
 
 
 def problems(objects: Iterable[Object]) -> list[str]:
-    """Return a line for each object that is not ready, and for each other abnormal condition."""
+    """Return a line for each object that is not ready, and for each other abnormal condition or problem."""
     lines = []
+    seen: set[str] = set()  # The Cluster and a Topic may report the same problem.
     for obj in objects:
-        conditions = (obj.get("status") or {}).get("conditions") or ()
+        status = obj.get("status") or {}
+        entries = status.get("problems") or ()
+        messages = [describe(entry) for entry in entries]
+        # Conditions repeat these entries.
+        conditions = [
+            c for c in status.get("conditions") or () if not c["message"].startswith(tuple(messages))
+        ]
         name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
         name = f"{obj['kind']} {'/'.join(filter(None, (obj['metadata'].get('namespace'), name)))}"
         found = [c for c in conditions if c["type"] == "Ready" and c["status"] == "False"]
@@ -361,6 +375,10 @@ def problems(objects: Iterable[Object]) -> list[str]:
         lines += [
             f"{name}: {RESTORED if c['type'] == RESTORED else c['reason']}: {c['message']}" for c in found
         ]
+        for entry, message in zip(entries, messages, strict=True):
+            if message not in seen:
+                lines.append(f"{name}: {entry['reason']}: {message}")
+        seen.update(messages)
     return lines
 
 
@@ -377,10 +395,15 @@ def tenant_line(tenant: Mapping[str, Any]) -> str:
 def bucket_line(status: Mapping[str, Any]) -> str:
     """Summarize the state of a Cluster's bucket. The result is empty if there is no bucket or no report yet."""
     reachable, protected = condition(status, REACHABLE), condition(status, PROTECTED)
+    if reachable.get("reason") == Reason.BROKERS_NOT_REPORTING:
+        return "bucket: unknown, because a broker cannot be polled"
     if reachable.get("status") not in ("True", "False"):
         return ""
     parts = ["reachable" if reachable["status"] == "True" else f"cannot be used ({reachable['reason']})"]
-    parts.append(_PROTECTION.get(protected.get("reason", ""), "uploads are late"))
+    if reachable["reason"] == Reason.BUCKET_OPERATION_FAILING:
+        parts = ["an operation is failing"]
+    if reachable["status"] == "True" or protected.get("status") != "True":
+        parts.append(_PROTECTION.get(protected.get("reason", ""), "the state of uploads is unknown"))
     pressure = condition(status, DISK_PRESSURE)
     if pressure:
         parts.append(

@@ -1,6 +1,6 @@
 """Status conditions in the form that kubectl, Flux and Argo CD read.
 
-`Ready`, `Reconciling` and `Stalled` are always present. A problem adds a condition of its own type while it lasts.
+`Ready`, `Reconciling` and `Stalled` are always present. Most problems add a condition of their own type while they last.
 """
 
 from __future__ import annotations
@@ -64,6 +64,18 @@ class Reason(StrEnum):
     SHARE_GROUPS_NOT_RESTORED = "ShareGroupsNotRestored"
     DELETING = "Deleting"
     NOT_UNDELETED = "NotUndeleted"
+    BROKERS_NOT_REPORTING = "BrokersNotReporting"
+    # Brokers report these (`strandline_broker.problems.Kind`).
+    PARTITION_UNAVAILABLE = "PartitionUnavailable"
+    REQUESTS_FAILING = "RequestsFailing"
+    DISK_STALLED = "DiskStalled"
+    REPLICA_DAMAGED = "ReplicaDamaged"
+    OBJECT_DAMAGED = "ObjectDamaged"
+    CLEANER_STOPPED = "CleanerStopped"
+    UPLOADS_FAILING = "UploadsFailing"
+    BUCKET_OPERATION_FAILING = "BucketOperationFailing"
+    SHARE_PARTITION_BLOCKED = "SharePartitionBlocked"
+    SUPERSEDED = "Superseded"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +84,8 @@ class Problem:
 
     `stalled` means that a user must act. With `ready` the object stays ready, and with `note` it is not reconciling either.
     `own_condition` adds a condition of the problem's type. `shown_in_ready` adds the problem to the message of `Ready` even
-    if the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running.
+    if the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running. `unknown`
+    makes `Ready` Unknown unless another problem makes it False.
     """
 
     reason: Reason
@@ -83,6 +96,7 @@ class Problem:
     own_condition: bool = True
     shown_in_ready: bool = False
     broker: int | None = None
+    unknown: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,12 +180,21 @@ def conditions(
     stalled = next((t for t in found if t.stalled), None)
     working = next((t for t in found if not (t.stalled or t.note)), None)
     first = next((t for t in found if not (t.ready or t.note)), None)
+    is_ready: bool | None = first is None
+    if first is None and (first := next((t for t in found if t.unknown), None)) is not None:
+        is_ready = None
     ready_reason: str = first.reason if first else Reason.READY
     if first is not None:
         ready_message = first.message
     elif concerns := [*concerns, *(t for t in found if t.shown_in_ready)]:
         ready_reason, ready_message = concerns[0].reason, f"{ready_message}; but {concerns[0].message}"
-    wanted = [Finding("Ready", ready_reason, ready_message, first is None)]
+    # A problem without a condition of its own must not disappear behind another one.
+    shown = {ready_reason, *(finding.reason for finding in findings)}
+    if hidden := [
+        t.reason for t in found if t.shown_in_ready and not t.own_condition and t.reason not in shown
+    ]:
+        ready_message += f" (status.problems also has {', '.join(hidden)})"
+    wanted = [Finding("Ready", ready_reason, ready_message, is_ready)]
     for kind, cause, idle in (
         ("Reconciling", None if stalled else working, "Done"),
         ("Stalled", stalled, "No"),
@@ -212,4 +235,5 @@ def _flush_essence(status: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _essence(status: Mapping[str, Any]) -> set[tuple[Any, Any, Any]]:
-    return {(c.get("type"), c.get("status"), c.get("reason")) for c in status.get("conditions") or ()}
+    entries = (*(status.get("conditions") or ()), *(status.get("problems") or ()))
+    return {(entry.get("type"), entry.get("status"), entry.get("reason")) for entry in entries}

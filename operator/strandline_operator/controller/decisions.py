@@ -168,6 +168,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         cache.internal_factors, cache.tally = previous.internal_factors, previous.tally.copy()
         ids = _differences(before.tiers, world.tiers)
         ids |= _differences(before.tier_problems, world.tier_problems)
+        ids |= _differences(before.health.topics, world.health.topics)
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
@@ -279,6 +280,7 @@ def _shared_inputs(world: World) -> object:
         replace(cluster, status={}, meta=replace(cluster.meta, resource_version="")) if cluster else None,
         (state.broker_configs, state.leaving) if state else None,
         world.live,
+        (world.health.is_known, world.health.silent),
         world.awaited,
         world.settled,
         world.known_brokers,

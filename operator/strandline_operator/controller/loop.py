@@ -47,6 +47,7 @@ from strandline_operator.controller.elections import (
     LeaderBalance,
     expected_brokers,
 )
+from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.rebalances import make_plan
 from strandline_operator.controller.restore import is_restored
@@ -102,6 +103,7 @@ class _Platform(NamedTuple):
     outside: tuple[Problem, ...] = ()
     listeners: tuple[Mapping[str, Any], ...] = ()
     image: str = ""
+    bootstrap_ready: bool = True
 
 
 class Controller:
@@ -165,6 +167,7 @@ class Controller:
         self._tiers: TopicSizes = {}
         self._tier_problems: TopicProblems = {}
         self._room: Mapping[int, int] = {}
+        self._health = Health()
         self._inventory = Inventory()
         self._cache = DecisionCache()
         # The request for the plan that is being computed.
@@ -191,9 +194,10 @@ class Controller:
         problems: tuple[Problem, ...],
         listeners: tuple[Mapping[str, Any], ...] = (),
         image: str = "",
+        bootstrap_ready: bool = True,
     ) -> None:
         """Set the addresses, the image and the problems of the brokers' processes for the Cluster's status."""
-        if (platform := _Platform(bootstrap, problems, listeners, image)) != self._platform:
+        if (platform := _Platform(bootstrap, problems, listeners, image, bootstrap_ready)) != self._platform:
             self._platform = platform
             self._enqueue()
 
@@ -222,6 +226,12 @@ class Controller:
         self._room = room or {}
         if (sizes, problems or {}) != (self._tiers, self._tier_problems):
             self._tiers, self._tier_problems = sizes, problems or {}
+            self._enqueue()
+
+    def report_health(self, health: Health) -> None:
+        """Set the brokers' problems, repairs and scrubs for statuses."""
+        if health != self._health:
+            self._health = health
             self._enqueue()
 
     def topics(self) -> tuple[TopicSets, ...]:
@@ -472,6 +482,7 @@ class Controller:
             tiers=self._tiers,
             tier_problems=self._tier_problems,
             room=self._room,
+            health=self._health,
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
             full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
             storage={lease.broker_id: lease.storage for lease in reports},

@@ -13,6 +13,8 @@ from strandline_broker.cluster.model import KINDS, BrokerLease, Cluster, Endpoin
 from strandline_broker.cluster.store import ClusterStore
 from strandline_operator.controller import tier_poller
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.broker_http import BrokerHttp
+from strandline_operator.controller.health_poller import HealthPoller
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.objects import run_objects
@@ -65,8 +67,10 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         dismiss=env.dismiss,
         confine=users.confine,
     )
-    poller = tier_poller.TierPoller(controller, env.http_endpoint, interval_s=env.poll_interval_s, rng=rng)
+    fetch = BrokerHttp(env.http_endpoint).fetch
+    poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
     tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}
+    tasks["health"] = HealthPoller(controller, fetch, env.monotonic).run
     for kind, info in KINDS.items():
         if info.reconciler:
             module = importlib.import_module(f"{__package__}.{info.reconciler}")

@@ -2,7 +2,7 @@
 
 The bucket's conditions come from the brokers' reports. `TieringReachable` and `TieringProtected` are present whenever the
 Cluster has tiering, and `DiskPressure` only while it lasts. Each flip causes an Event. Records stay safe on the volumes
-during a bucket outage, so the Cluster becomes unready only when producers are rejected.
+during a bucket outage, so the Cluster becomes unready only when requests fail.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
+from uuid import UUID
 
 from strandline_broker.cluster.model import (
     BUCKET_READY,
@@ -24,7 +25,7 @@ from strandline_broker.cluster.model import (
     Topic,
 )
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
-from strandline_operator.controller import restore
+from strandline_operator.controller import health, restore
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import (
@@ -58,7 +59,12 @@ _PENDING: Final = (
     "nothing is in the bucket yet: a segment is uploaded when it is full, or reaches segment.ms or "
     "tiering_max_unuploaded_age_ms (ten minutes)"
 )
+BUCKET_UNUSABLE: Final = "BucketUnusable"
+_UNPROTECTED: Final = (Reason.UPLOADS_FAILING, Reason.OBJECT_DAMAGED, Reason.SUPERSEDED)
 _THROTTLED: Final = "ProducersThrottled"
+_NO_READY_POD: Final = Problem(
+    Reason.WAITING_FOR_BROKERS, "the bootstrap Service has no ready pod yet", own_condition=False
+)
 _NAMED_BROKERS: Final = 5
 # The reasons of the Events for each of the bucket's conditions: when it turns bad, and when it turns good.
 _EVENTS: Final = {
@@ -222,6 +228,8 @@ def topic_status(
         counts = count(sets, world, factor)
         found += partition_problems(counts)
         found += topic_problems(world.tier_problems.get(sets.topic_id, ()))
+        status |= _health_fields(world, topic, sets)
+        found += health.entry_problems(status.get("problems", ()))
         if counts.reassigning:
             found.append(progress(world, sets, factor))
         found += factor_overrides(sets, topic.replicas if topic.declares_replicas else current_replicas(sets))
@@ -240,6 +248,38 @@ def topic_status(
     return status
 
 
+def _health_fields(world: World, topic: Topic, sets: TopicSets) -> dict[str, Any]:
+    """Return a Topic's `problems`, `verified`, `repaired` and `lost`."""
+    reported = world.health.topics.get(sets.topic_id, health.TopicHealth())
+    # The status may describe an earlier topic of this name.
+    shown = topic.status if topic.status.get("topicId") == str(sets.topic_id) else {}
+    groups = [group for slice_ in sets.slices for group in slice_.groups]
+    copies = {
+        "volume": sum(len(state.replicas) * alike for state, alike in groups),
+        "bucket": sets.partition_count,
+    }
+    fields = health.history_fields(reported, copies, shown)
+    silent = world.health.silent.intersection(world.live_by_id, (state.leader for state, _ in groups))
+    entries = health.problem_entries(reported.problems, silent, lambda _: sets.topic_name)
+    if entries := entries if world.health.is_known else shown.get("problems", []):
+        fields["problems"] = entries
+    return fields
+
+
+def _cluster_entries(world: World) -> list[health.Entry]:
+    """Return the Cluster's `problems`."""
+    if not world.health.is_known:
+        return list(world.cluster.status.get("problems", ())) if world.cluster is not None else []
+
+    def name_of(topic_id: UUID) -> str | None:
+        sets = world.inventory.by_id.get(topic_id)
+        return sets.topic_name if sets is not None and not sets.deleting else None
+
+    return health.problem_entries(
+        world.health.problems, world.health.silent.intersection(world.live_by_id), name_of
+    )
+
+
 def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dict[str, Any]:
     """Return the status of the Cluster."""
     assert world.cluster is not None
@@ -254,12 +294,19 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         for one in others
     ]
     problems += [*partition_problems(counts), *bucket_problems(world), *_access_problems(world)]
-    problems += [*_stuck_transactions(world), *restore.share_group_problems(world)]
+    entries = _cluster_entries(world)
+    problems += [
+        *health.entry_problems(entries),
+        *_stuck_transactions(world),
+        *restore.share_group_problems(world),
+    ]
     headcount = "1 broker runs" if running == 1 else f"{running} brokers run"
     if missing:
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
         ready = missing <= planned
         problems.append(Problem(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
+    if not world.bootstrap_ready:
+        problems.append(_NO_READY_POD)
     # A Rebalance reports more detail, and this condition would flip twice for each of its moves.
     if counts.reassigning and not any(problem.reason is Reason.REBALANCING for problem in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
@@ -280,8 +327,16 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
             now_ms=world.now_ms,
         ),
     }
+    if entries:
+        status["problems"] = entries
     if _has_tiering(world):
         status |= tally.bucket.columns(cluster.status)
+    return status | _identity_fields(world, cluster.status)
+
+
+def _identity_fields(world: World, shown: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the Cluster's id, restore, addresses and image. `shown` is its current status."""
+    status: dict[str, Any] = {}
     if world.state is not None and world.state.cluster_id:
         status["clusterId"] = world.state.cluster_id
     if world.state is not None and world.state.restore is not None:
@@ -292,9 +347,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         if world.image:
             status["image"] = world.image
     else:  # A new operator has not read the Kubernetes objects yet.
-        status |= {
-            key: cluster.status[key] for key in ("bootstrap", "listeners", "image") if key in cluster.status
-        }
+        status |= {key: shown[key] for key in ("bootstrap", "listeners", "image") if key in shown}
     return status
 
 
@@ -361,8 +414,24 @@ def status_patch(
 
 def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
     """Return the bucket's conditions. `tiered` is the sum of all tiered topics."""
-    found = [_reachable(world), _protected(world, tiered)] if _has_tiering(world) else []
-    return [*found, *_disk_pressure(world)]
+    if not _has_tiering(world):
+        return [*_disk_pressure(world)]
+    entries = _cluster_entries(world)
+    reachable = _unless_reported(_reachable(world), entries, (Reason.BUCKET_OPERATION_FAILING,))
+    protected = _unless_reported(_protected(world, tiered), entries, _UNPROTECTED)
+    if protected.holds and any(report.bucket not in ("", BUCKET_READY) for report in world.storage.values()):
+        message = f"uploads cannot be confirmed while the bucket is unusable; see {REACHABLE}"
+        protected = Finding(PROTECTED, BUCKET_UNUSABLE, message, holds=None)
+    return [reachable, protected, *_disk_pressure(world)]
+
+
+def _unless_reported(finding: Finding, entries: Sequence[health.Entry], reasons: Sequence[Reason]) -> Finding:
+    """Make a finding False if brokers report one of these reasons, or else Unknown if a broker cannot be polled."""
+    if finding.holds is not False:
+        for wanted, holds in ((reasons, False), ((Reason.BROKERS_NOT_REPORTING,), None)):
+            if entry := next((entry for entry in entries if entry["reason"] in wanted), None):
+                return Finding(finding.kind, entry["reason"], health.describe(entry), holds)
+    return finding
 
 
 def bucket_problems(world: World) -> list[Problem]:

@@ -7,14 +7,13 @@ Kubernetes permission. It skips a broker that does not respond in time.
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 import random
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.cluster.model import NO_LEADER, BrokerLease, Endpoint
+from strandline_broker.cluster.model import NO_LEADER, BrokerLease
 from strandline_operator.controller.topic_sizes import (
     MAX_PROBLEMS,
     SizeReports,
@@ -28,8 +27,7 @@ from strandline_operator.controller.topic_sizes import (
 from strandline_operator.controller.world import TopicSets
 
 if TYPE_CHECKING:
-    import aiohttp
-
+    from strandline_operator.controller.health_poller import Fetch
     from strandline_operator.controller.loop import Controller
 
 logger = logging.getLogger(__name__)
@@ -37,28 +35,24 @@ logger = logging.getLogger(__name__)
 INTERVAL_S: Final = 60.0
 FIRST_S: Final = 5.0
 """The delay before the first round."""
-TIMEOUT_S: Final = 5.0
-CONCURRENCY: Final = 8
-MAX_RESPONSE_BYTES: Final = 16 << 20
 _PATH: Final = "/v1/tiers"
-_PIECE_BYTES: Final = 1 << 16
 # The free space of a broker that reports none, so that no plan is rejected because of it.
 _UNLIMITED_BYTES: Final = 1 << 62
 
 
 class TierPoller:
-    """Polls one Cluster. `endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
+    """Polls one Cluster."""
 
     def __init__(
         self,
         controller: Controller,
-        endpoint_of: Callable[[BrokerLease], Endpoint | None],
+        fetch: Fetch,
         *,
         interval_s: float = INTERVAL_S,
         rng: random.Random,
     ) -> None:
         self._controller = controller
-        self._endpoint_of = endpoint_of
+        self._fetch = fetch
         self._interval_s = interval_s
         self._rng = rng
         self._sizes: TopicSizes = {}
@@ -71,17 +65,11 @@ class TierPoller:
     async def run(self) -> None:
         """Poll until cancelled. Never raises because of a broker."""
         await asyncio.sleep(min(FIRST_S, self._interval_s))
-        # The import is late and in a thread, so that it does not delay the start of `strandline dev`.
-        aiohttp = await asyncio.to_thread(importlib.import_module, "aiohttp")
-        # The session follows no redirects and ignores proxy environment variables.
-        async with aiohttp.ClientSession(
-            timeout=aiohttp.ClientTimeout(total=TIMEOUT_S), connector=aiohttp.TCPConnector(limit=CONCURRENCY)
-        ) as session:
-            while True:
-                await self.poll(session)
-                await asyncio.sleep(self._interval_s * self._rng.uniform(0.9, 1.1))
+        while True:
+            await self.poll()
+            await asyncio.sleep(self._interval_s * self._rng.uniform(0.9, 1.1))
 
-    async def poll(self, session: aiohttp.ClientSession) -> None:
+    async def poll(self) -> None:
         """Poll every live broker once, and pass the result to the controller."""
         view = self._controller.view
         leases = [
@@ -89,8 +77,7 @@ class TierPoller:
             for lease in view.leases.values()
             if view.cluster and self._controller.holds(lease.broker_id)
         ]
-        limit = asyncio.Semaphore(CONCURRENCY)
-        polled = await asyncio.gather(*(self._poll_broker(session, lease, limit) for lease in leases))
+        polled = await asyncio.gather(*map(self._poll_broker, leases))
         responses = {
             lease.broker_id: one for lease, one in zip(leases, polled, strict=True) if one is not None
         }
@@ -99,32 +86,12 @@ class TierPoller:
         self._problems = combine_problems(self._problems, responses, topics)
         self._controller.report_sizes(self._sizes, self._problems, dict(self._room))
 
-    async def _poll_broker(
-        self, session: aiohttp.ClientSession, lease: BrokerLease, limit: asyncio.Semaphore
-    ) -> SizeReports | None:
-        endpoint = self._endpoint_of(lease)
-        if endpoint is None:
-            return None  # The broker is starting, or has no HTTP port.
-        import aiohttp
-        import orjson
-
-        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
+    async def _poll_broker(self, lease: BrokerLease) -> SizeReports | None:
         try:
-            async with (
-                limit,
-                session.get(f"http://{host}:{endpoint.port}{_PATH}", allow_redirects=False) as response,
-            ):
-                if response.status != 200:
-                    raise ValueError(f"status {response.status}")
-                body = bytearray()
-                async for piece in response.content.iter_chunked(_PIECE_BYTES):
-                    body += piece
-                    if len(body) > MAX_RESPONSE_BYTES:
-                        raise ValueError("the response is too long")
-            document = orjson.loads(body)
+            document = await self._fetch(lease, _PATH)
             reports = parse_size_reports(document)
             self._room[lease.broker_id] = int(document.get("roomBytes", _UNLIMITED_BYTES))
-        except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+        except (OSError, ValueError) as error:
             if lease.broker_id not in self._unresponsive:
                 self._unresponsive.add(lease.broker_id)
                 logger.info("broker %d did not report the sizes of its topics: %r", lease.broker_id, error)

@@ -36,6 +36,7 @@ from strandline_broker.cluster.tenancy import (
     resolve,
 )
 from strandline_broker.cluster.topic_config import is_compacted
+from strandline_operator.controller.health import Health
 from strandline_operator.controller.planner import Sizes
 from strandline_operator.controller.work_queue import Key
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
@@ -263,6 +264,8 @@ class World:
     bootstrap: str = ""
     listeners: tuple[Mapping[str, Any], ...] = ()
     image: str = ""
+    # Whether the bootstrap address leads to a broker. On Kubernetes that needs a ready pod.
+    bootstrap_ready: bool = True
     # The default of `auto.create.topics.enable` for a new cluster.
     auto_create_topics: bool = True
     outside: tuple[Problem, ...] = ()
@@ -292,6 +295,8 @@ class World:
     room: Mapping[int, int] = field(default_factory=dict)
     # Records that are unavailable until a user restores or discards them.
     tier_problems: TopicProblems = field(default_factory=dict)
+    # The brokers' reports of problems, repairs and scrubs.
+    health: Health = field(default_factory=Health)
     # Topic statuses are computed later, because brokers and the store are busy with elections.
     defer_topic_statuses: bool = False
     # The labels of all Namespaces. None if they are unknown, or if no selector needs them.

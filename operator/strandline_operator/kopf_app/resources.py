@@ -544,7 +544,10 @@ class ResourceLoop:
     ) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         listeners = listener_statuses(blueprint, services, self.pods.pods.values())
-        self._controller.report_platform(cluster_bootstrap(blueprint), problems, listeners, blueprint.image)
+        has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
+        self._controller.report_platform(
+            cluster_bootstrap(blueprint), problems, listeners, blueprint.image, has_ready_pod
+        )
         newest = self._controller.view.cluster
         if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
             self._controller.mark_platform_outdated()  # The spec changed during this pass.

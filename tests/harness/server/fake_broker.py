@@ -12,6 +12,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.metrics import NetMetrics
+from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.security.quotas import DEFAULT, Entity, Limit
@@ -83,6 +84,8 @@ def fake_broker(*partitions: Any) -> Any:
         tasks=SimpleNamespace(failures={"Tiering.run": 2}),
         storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),
         disk_watch=SimpleNamespace(pressure=DiskPressure(85, 95), retention=SimpleNamespace(freed_bytes=55)),
+        bucket_watch=None,
+        problems=Problems(lambda: 0),
         tiering=None,
         transaction_watch=SimpleNamespace(hanging=()),
         keeper=None,

@@ -9,14 +9,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
-import aiohttp
 import pytest
 from aiohttp import web
 from tests.harness.cluster.support import partition_set
 from tests.harness.net import idle_clock
 
 from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
-from strandline_operator.controller import tier_poller
+from strandline_operator.controller import broker_http
 from strandline_operator.controller.tier_poller import TierPoller
 from strandline_operator.controller.topic_sizes import TopicBytes, TopicProblems, TopicSizes
 from strandline_operator.controller.world import TopicSets, group_sets
@@ -72,7 +71,9 @@ class Brokers:
         )
         self.figures: list[TopicSizes] = []
         self.poller = TierPoller(
-            cast("Any", self), lambda lease: http_endpoint(lease, "INTERNAL"), rng=random.Random(1)
+            cast("Any", self),
+            broker_http.BrokerHttp(lambda lease: http_endpoint(lease, "INTERNAL"), 0.3).fetch,
+            rng=random.Random(1),
         )
 
     def holds(self, broker_id: int) -> bool:
@@ -104,8 +105,7 @@ class Brokers:
         return web.json_response({"broker": 0, "topics": [], "untiered": [topic]})
 
     async def look(self) -> TopicBytes | None:
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=0.3)) as session:
-            await self.poller.poll(session)
+        await self.poller.poll()
         return self.figures[-1].get(self.part.topic_id)
 
 
@@ -158,7 +158,7 @@ def test_a_topic_without_a_bucket_has_a_size() -> None:
 def test_an_unresponsive_broker_keeps_its_last_known_sizes(
     handler: Handler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tier_poller, "MAX_RESPONSE_BYTES", 2000)
+    monkeypatch.setattr(broker_http, "MAX_RESPONSE_BYTES", 2000)
 
     async def scenario() -> None:
         three = Brokers(0, 1)

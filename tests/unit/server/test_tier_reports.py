@@ -93,9 +93,6 @@ def test_reports_show_local_and_remote_sizes() -> None:
         assert f'strandline_tier_unprotected_bytes{{topic="t"}} {float(log.active.size)}\n' in text
         assert 'strandline_tier_requests_total{kind="put"} 3.0\n' in text
         assert 'strandline_tier_monthly_cost{part="storage"}' in text
-        assert "strandline_tier_bucket_usable" not in text, "not asked yet"
-        await tiering.probe()
-        assert "strandline_tier_bucket_usable 1.0\n" in metrics_of(tiering)
         tiering.roles_changed(cast("Any", Replicas()))
         assert list(tiering) == []
         assert 'strandline_tier_remote_bytes{topic="t"}' not in metrics_of(tiering)

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.authorization import READ_TOPIC
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
+from strandline_broker.api.outcomes import Failures
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
@@ -123,6 +124,7 @@ class FetchHandler:
     ) -> None:
         """If `rack_aware` is set, consumers are redirected to an in-sync follower in their rack (KIP-392)."""
         self.remote_reads = RemoteReads(clock, loop)
+        self.failures = Failures()
         self._replica_handler = replica_handler
         self._held = held
         self._access = access
@@ -404,7 +406,9 @@ class FetchHandler:
         return topics, byte_count, must_respond
 
     def _error_row(self, target: FetchTarget, error: KafkaError, partition: Partition | None) -> Row:
-        """Return an error row. OFFSET_OUT_OF_RANGE reports the first readable offset, which clients may reset to."""
+        """Record a failure and return its row. OFFSET_OUT_OF_RANGE reports the first readable offset, for resets."""
+        if partition is not None:
+            self.failures.fetch_failed(partition, target.fetch_offset, error.code, error.message)
         row = error_row(self._replicas, target, error, partition)
         if (
             error.code is ErrorCode.OFFSET_OUT_OF_RANGE
@@ -462,6 +466,7 @@ class FetchHandler:
         assert partition.tier is not None, "its log begins in the bucket"
         remote = partition.tier.remote
         if remote is None:
+            self.failures.fetch_waits(partition, target.fetch_offset)
             return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
         may_start = len(reads) < MAX_PER_FETCH
@@ -477,7 +482,9 @@ class FetchHandler:
             if final and self.remote_reads.is_failing:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the bucket cannot be read")
             reads.append(read)
+            self.failures.fetch_waits(partition, target.fetch_offset)
             return None
+        self.failures.fetch_served(partition, target.fetch_offset)
         if room is not None and len(read.data) > room:
             return None
         self.remote_reads.consume(read)

@@ -32,6 +32,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import leader_endpoints
+from strandline_broker.api.outcomes import Failures
 from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, RateLimitedLog
@@ -106,6 +107,7 @@ class ProduceOperation(Pending):
         "acks",
         "correlation_id",
         "deadline",
+        "has_failed",
         "node_endpoints",
         "partitions",
         "throttle_ms",
@@ -123,6 +125,7 @@ class ProduceOperation(Pending):
         self.acks = acks
         self.waits_below_min_isr = False
         self.deadline = deadline
+        self.has_failed = False
         self.throttle_ms = 0
         self.topics: list[tuple[str | bytes, list[ProduceResult]]] = []
         self.node_endpoints: list[BrokerAddress] = []
@@ -132,6 +135,8 @@ class ProduceOperation(Pending):
 
     def partition_done(self, row: ProduceResult) -> None:
         """Count a finished partition, and send the response after the last one."""
+        if row.error_code:
+            self.has_failed = True
         self.unsettled -= 1
         if self.unsettled == 0:
             self._respond()
@@ -196,6 +201,7 @@ class ProduceHandler:
         gate: TransactionGate | None = None,
     ) -> None:
         """Without a `gate`, transactions cannot be verified and transactional producers are rejected."""
+        self.failures = Failures()
         self._gate = gate
         self._access = access
         self._quotas = quotas
@@ -466,6 +472,7 @@ class ProduceHandler:
         """Fill in the row of a rejected batch. All rejections pass through here, so the partition sees each of them."""
         if partition is not None:
             partition.note_rejected(error.code)
+            self.failures.produce_failed(partition, error.code, error.message)
         leader = None
         if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
             leader = self._hint_at_leader(connection, operation, key, row.index)
@@ -507,6 +514,23 @@ class ProduceHandler:
                 operation.partition_done(_NO_ROW)
                 if operation.unsettled:
                     operation.wait_in(self._waiting)
+                if operation.has_failed:
+                    self._record_failures(operation)
+
+    def _record_failures(self, operation: ProduceOperation) -> None:
+        """Record the batches that were staged and then failed."""
+        for key, rows in operation.topics:
+            for row in rows:
+                if row.error_code and (partition := self._replicas.find(key, row.index)) is not None:
+                    self.failures.produce_failed(partition, ErrorCode(row.error_code))
+
+    def record_waiting(self) -> None:
+        """Record the partitions on which requests wait now. A request that hangs may have no error for minutes."""
+        for partition in {
+            partition: None for operation in self._waiting for partition in operation.partitions
+        }:
+            if partition.pending_appends.until_synced or partition.pending_appends.until_committed:
+                self.failures.produce_waits(partition)
 
     def _throttle(self) -> int:
         """Throttle the burst's connection for disk pressure or its quota, and return the delay in milliseconds."""
@@ -529,6 +553,7 @@ class ProduceHandler:
                     for row in partition.pending_appends.forget(operation):
                         row.fail(ErrorCode.REQUEST_TIMED_OUT)
                         operation.partition_done(row)
+                        self.failures.produce_waits(partition)
 
 
 def _verify(partition: Partition, records: memoryview, version: int) -> Verification | None:

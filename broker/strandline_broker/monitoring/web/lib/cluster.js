@@ -3,7 +3,10 @@
 import { brokerNames, plural, sum } from "./format.js";
 
 const INTERNAL_TOPICS = new Set(["__consumer_offsets", "__transaction_state", "__share_group_state"]);
-const SEVERE = new Set(["PartitionsOffline", "PartitionsLost", "PartitionsUnderMinIsr", "RecordsLost", "ProducersRefused"]);
+const SEVERE = new Set([
+  ...["PartitionsOffline", "PartitionsLost", "PartitionsUnderMinIsr", "RecordsLost", "ProducersRefused"],
+  ...["PartitionUnavailable", "RequestsFailing", "DiskStalled", "Superseded"],
+]);
 
 export const isInternal = (topic) => INTERNAL_TOPICS.has(topic.name);
 export const offlineCount = (topic) => topic.leaders.filter((leader) => leader < 0).length;

@@ -1,0 +1,90 @@
+"""Tells a running cluster that a restored cluster of the same name has superseded it (design 7.7).
+
+Both clusters accept writes, and neither sees the other's records. The broker that writes the cluster record therefore
+reads the other records under the bucket's prefix, and reports a problem for as long as a successor runs.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.problems import Kind
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS
+from strandline_tiered.object_store import ObjectStoreError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline_broker.problems import Problems
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.cluster_recorder import ClusterRecorder
+    from strandline_tiered.cluster_record import ClusterRecord
+    from strandline_tiered.lineage import StoredCluster
+    from strandline_tiered.object_store import ObjectStore
+
+logger = logging.getLogger(__name__)
+
+POLL_INTERVAL_S: Final = 30.0
+READ_INTERVAL_S: Final = 300.0
+"""A read costs two listings and a GET for each cluster under the prefix."""
+STOPPED_AFTER_MS: Final = 3 * REFRESH_INTERVAL_MS
+"""A successor whose record is older than this no longer runs."""
+
+
+def running_successor(
+    clusters: Sequence[StoredCluster], own: ClusterRecord, now_ms: int
+) -> ClusterRecord | None:
+    """Return the record of a running cluster that has replaced this one. A copy under another name replaces nothing."""
+    for cluster in clusters:
+        record = cluster.record
+        if record is None or record.lineage is None or own.cluster_id not in record.lineage.supersedes:
+            continue
+        runs = (
+            cluster.is_complete
+            and not cluster.is_deleted
+            and now_ms - record.written_at_ms < STOPPED_AFTER_MS
+        )
+        if runs and cluster.identity == (own.namespace, own.name):
+            return record
+    return None
+
+
+class SuccessorWatch:
+    """Call `poll` every `POLL_INTERVAL_S`."""
+
+    def __init__(
+        self, bucket: ObjectStore, recorder: ClusterRecorder, problems: Problems, clock: Clock
+    ) -> None:
+        self._bucket = bucket
+        self._recorder = recorder
+        self._problems = problems
+        self._clock = clock
+        self._read_at = 0.0
+
+    async def poll(self) -> None:
+        """Read the bucket's clusters if that is due, and report or clear the problem."""
+        own = self._recorder.stored
+        if self._recorder.epoch is None or own is None:
+            self._read_at = 0.0
+            self._problems.clear(Kind.SUPERSEDED)
+            return
+        if self._clock.monotonic() < self._read_at:
+            return
+        try:
+            clusters = await read_clusters(self._bucket)
+        except ObjectStoreError as error:
+            logger.warning("cannot check the bucket for a cluster that supersedes this one: %s", error)
+            return
+        self._read_at = self._clock.monotonic() + READ_INTERVAL_S
+        successor = running_successor(clusters, own, self._clock.now_ms())
+        if successor is None:
+            self._problems.clear(Kind.SUPERSEDED)
+            return
+        cause = (
+            f"cluster {successor.cluster_id} was restored from the bucket under this cluster's name and is running, "
+            "so records that are written here do not reach it"
+        )
+        logger.error("%s", cause)
+        self._problems.report(Kind.SUPERSEDED, cause)

@@ -1,0 +1,58 @@
+"""Reads JSON documents from the brokers' HTTP ports."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+from collections.abc import Callable
+from typing import Any, Final
+
+import orjson
+
+from strandline_broker.cluster.model import BrokerLease, Endpoint
+
+TIMEOUT_S: Final = 5.0
+CONCURRENCY: Final = 16
+MAX_RESPONSE_BYTES: Final = 16 << 20
+_PIECE_BYTES: Final = 1 << 16
+
+
+class BrokerHttp:
+    """`endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
+
+    def __init__(
+        self, endpoint_of: Callable[[BrokerLease], Endpoint | None], timeout_s: float = TIMEOUT_S
+    ) -> None:
+        self._endpoint_of = endpoint_of
+        self._timeout_s = timeout_s
+        self._limit = asyncio.Semaphore(CONCURRENCY)
+
+    async def fetch(self, lease: BrokerLease, path: str) -> Any:
+        """Return the document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
+        endpoint = self._endpoint_of(lease)
+        if endpoint is None:
+            raise ConnectionError("the broker has no HTTP port")
+        # The import is late and in a thread, so that it does not delay the start of `strandline dev`.
+        aiohttp = await asyncio.to_thread(importlib.import_module, "aiohttp")
+        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
+        url, timeout = f"http://{host}:{endpoint.port}{path}", aiohttp.ClientTimeout(total=self._timeout_s)
+        body = bytearray()
+        try:
+            # The request follows no redirects and ignores proxy environment variables.
+            async with (
+                self._limit,
+                aiohttp.request("GET", url, allow_redirects=False, timeout=timeout) as response,
+            ):
+                if response.status == 404:
+                    return None
+                if response.status != 200:
+                    raise ValueError(f"status {response.status}")
+                async for piece in response.content.iter_chunked(_PIECE_BYTES):
+                    body += piece
+                    if len(body) > MAX_RESPONSE_BYTES:
+                        raise ValueError("the response is too long")
+        except aiohttp.ClientError as error:
+            raise ConnectionError(repr(error)) from error
+        if not isinstance(document := orjson.loads(body), dict):
+            raise ValueError("the response is not a JSON object")
+        return document

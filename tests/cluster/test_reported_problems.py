@@ -1,0 +1,241 @@
+"""Problems that brokers report, or derive from failing requests, reach the statuses of the Cluster and its Topics."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import cluster, leads, now, run, running
+from tests.harness.problem_polls import problems_of
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
+from tests.harness.tiered_trio import CONFIG, Away, stamped
+from tests.harness.trio import patch_spec
+
+from strandline_broker.cluster.model import CLUSTER, TOPIC
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.log import Log
+from strandline_broker.monitoring import overview
+from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_broker.problems import Kind, Tier
+from strandline_broker.replica.partition import Partition
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.store import summary
+from strandline_operator.controller.health_poller import HealthPoller
+from strandline_tiered.cluster_record import Lineage, encode_record
+from strandline_tiered.keys import RecordName
+
+
+class Site:
+    """One polled broker with the topic `t`."""
+
+    def __init__(self, made, broker):
+        self.made, self.broker = made, broker
+        self.responds = True
+        self.partition = (broker.view.topic_by_name("t").topic_id, 0)
+
+    async def fetch(self, lease, path):
+        if not self.responds:
+            raise TimeoutError
+        return problems_of(self.broker, path)
+
+    async def status(self, kind):
+        return (await self.made.store.get(kind, "test" if kind == CLUSTER else "t"))["status"]
+
+    async def condition(self, kind, name="Ready"):
+        found = summary.condition(await self.status(kind), name)
+        return found["status"], found["reason"]
+
+    async def lines(self):
+        objects = [await self.made.store.get(CLUSTER, "test"), await self.made.store.get(TOPIC, "t")]
+        return summary.problems(objects)
+
+    def metrics(self):
+        return MetricsRegistry().render(take_snapshot(self.broker)).decode()
+
+    async def keep_asking(self, seconds, key, version, body):
+        client, until = await self.made.connect(self.broker), now() + seconds
+        while now() < until:
+            await client.ask(key, version, body)
+            await asyncio.sleep(1)
+
+
+@contextlib.asynccontextmanager
+async def site(directory, bucket=None):
+    async with cluster(directory) as made:
+        made.bucket = bucket
+        async with running(made) as broker:
+            if bucket is not None:
+                await patch_spec(made.store, CLUSTER, "test", "tiering", {"bucket": "b"})
+            await made.create_topic("t", config=CONFIG if bucket is not None else {})
+            await leads(broker, "t")
+            found = Site(made, broker)
+            polling = asyncio.create_task(HealthPoller(made.controller, found.fetch, now).run())
+            try:
+                yield found
+            finally:
+                polling.cancel()
+
+
+def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(tmp_path):
+    async def scenario():
+        async with site(tmp_path, MemoryStore()) as demo:
+            for kind in Kind:
+                demo.broker.problems.report(kind, "the cause", demo.partition)
+                await asyncio.sleep(11)
+                is_ready = str(kind not in (Kind.PARTITION_UNAVAILABLE, Kind.REQUESTS_FAILING))
+                assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == (is_ready, kind)
+                unprotected = kind in (Kind.UPLOADS_FAILING, Kind.OBJECT_DAMAGED, Kind.SUPERSEDED)
+                assert (await demo.condition(CLUSTER, "TieringProtected"))[0] == str(not unprotected)
+                line = summary.bucket_line(await demo.status(CLUSTER))
+                assert ("up to date" in line) is not (unprotected or kind is Kind.BUCKET_OPERATION_FAILING)
+                step = overview.NEXT_STEPS[kind]
+                assert await demo.lines() == [f"Cluster test: {kind}: t-0 on broker 0: the cause. {step}"]
+                (row,) = overview.problems("Topic t", await demo.status(TOPIC))
+                assert (row["reason"], row["message"], row["step"]) == (
+                    kind,
+                    "t-0 on broker 0: the cause",
+                    step,
+                )
+                assert f'strandline_problems{{reason="{kind}",topic="t"}} 1.0' in demo.metrics()
+                demo.broker.problems.clear(kind, demo.partition)
+            await asyncio.sleep(11)
+            assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == ("True", "Ready")
+            assert await demo.lines() == []
+
+    run(scenario())
+
+
+def _reject(*_):
+    raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "no space")
+
+
+@pytest.mark.parametrize(
+    ("patch", "cause"),
+    [
+        ((Log, "stage", _reject), "fail with KAFKA_STORAGE_ERROR (no space)"),
+        ((Log, "commit", _reject), "fail with KAFKA_STORAGE_ERROR"),
+        ((Partition, "advance_high_watermark", lambda self: None), "hang"),
+    ],
+)
+def test_failing_produce_requests_are_reported_until_one_succeeds(tmp_path, patch, cause):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            body = {**produce("t", {0: batch(b"x")}), "timeout": 3000}
+            with pytest.MonkeyPatch.context() as broken:
+                broken.setattr(*patch)
+                if patch[1] == "commit":
+                    broken.setattr(Log, "stage", lambda *_: type("Staged", (), _STAGED))
+                await demo.keep_asking(15, ApiKey.PRODUCE, PRODUCE_V, body)
+                assert not list(demo.broker.problems), "as long as a failover"
+                await demo.keep_asking(25, ApiKey.PRODUCE, PRODUCE_V, body)
+                assert await demo.condition(TOPIC) == ("False", "RequestsFailing")
+                assert f"t-0 on broker 0: Produce requests {cause}" in (await demo.lines())[0]
+            await demo.keep_asking(15, ApiKey.PRODUCE, PRODUCE_V, body)
+            assert await demo.condition(TOPIC) == ("True", "Ready")
+
+    run(scenario())
+
+
+_STAGED = {"base_offset": 0, "last_offset": 0, "log_append_time_ms": -1}
+
+
+def test_errors_of_a_client_are_not_reported(tmp_path):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            corrupt = batch(b"x")[:-1] + b"?"
+            await asyncio.gather(
+                demo.keep_asking(30, ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: corrupt, 7: batch(b"x")})),
+                demo.keep_asking(30, ApiKey.FETCH, FETCH_V, fetch("t", {0: 99, 7: 0})),
+            )
+            assert not list(demo.broker.problems)
+
+    run(scenario())
+
+
+def test_a_bucket_outage_is_not_green_and_names_the_partition_whose_fetches_hang(tmp_path):
+    async def scenario():
+        bucket = FaultyStore(MemoryStore())
+        async with site(tmp_path, bucket) as demo:
+            client = await demo.made.connect(demo.broker)
+            for number in range(30):
+                await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: stamped(number)}))
+            await asyncio.sleep(40)
+            assert demo.broker.replica("t", 0).local_log_start_offset > 0
+            assert "strandline_tier_bucket_usable 1.0" in demo.metrics()
+            bucket.plan = Away()
+            await demo.keep_asking(50, ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}, max_wait_ms=500))
+            assert await demo.condition(TOPIC) == ("False", "RequestsFailing")
+            assert (await demo.condition(CLUSTER, "TieringProtected"))[0] != "True"
+            assert "up to date" not in summary.bucket_line(await demo.status(CLUSTER))
+            assert "strandline_tier_bucket_usable 0.0" in demo.metrics()
+            bucket.plan = None
+            await demo.keep_asking(15, ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}, max_wait_ms=500))
+            assert (await demo.condition(TOPIC))[0] == "True"
+
+    run(scenario())
+
+
+def test_a_broker_that_cannot_be_polled_is_unknown_and_keeps_its_problems(tmp_path):
+    async def scenario():
+        async with site(tmp_path, MemoryStore()) as demo:
+            demo.broker.problems.report(Kind.CLEANER_STOPPED, "the cause", demo.partition)
+            await asyncio.sleep(11)
+            demo.responds = False
+            await asyncio.sleep(20)
+            assert await demo.condition(CLUSTER) == ("True", "CleanerStopped")
+            await asyncio.sleep(25)
+            for kind, name in ((TOPIC, "Ready"), (CLUSTER, "Ready"), (CLUSTER, "TieringProtected")):
+                assert await demo.condition(kind, name) == ("Unknown", "BrokersNotReporting")
+            assert (
+                "also has CleanerStopped" in summary.condition(await demo.status(TOPIC), "Ready")["message"]
+            )
+            demo.responds = True
+            await asyncio.sleep(11)
+            assert await demo.condition(CLUSTER) == ("True", "CleanerStopped")
+
+    run(scenario())
+
+
+def test_the_topic_keeps_scrubs_repairs_and_losses_that_the_broker_forgets(tmp_path):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            problems = demo.broker.problems
+            problems.record_verification(demo.partition, Tier.VOLUME)
+            problems.record_loss(demo.partition, Tier.VOLUME, "records 0 to 9")
+            for number in range(7):
+                problems.record_repair(demo.partition, Tier.VOLUME, f"segment {number}")
+            await asyncio.sleep(20)
+            before = await demo.status(TOPIC)
+            assert before["verified"].keys() == {"volume"}
+            assert [row["message"] for row in before["repaired"]] == [f"segment {n}" for n in (6, 5, 4, 3, 2)]
+            assert [row["message"] for row in before["lost"]] == ["records 0 to 9"]
+            assert await demo.condition(TOPIC, "RecordsLost") == ("True", "RecordsLost")
+            assert 'strandline_losses_total{tier="volume"} 1.0' in demo.metrics()
+            problems.incidents.clear()
+            problems.record_verification(demo.partition, Tier.VOLUME)
+            await asyncio.sleep(70)
+            after = await demo.status(TOPIC)
+            assert all(after[name] == before[name] for name in ("verified", "repaired", "lost"))
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("name", "reason"), [("test", "Superseded"), ("copy", "Ready")])
+def test_a_restored_cluster_of_the_same_name_supersedes_this_one(tmp_path, name, reason):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as demo:
+            await asyncio.sleep(10)
+            own = demo.broker.keeper.record.stored
+            lineage = Lineage(own.cluster_id, own.written_at_ms, (own.cluster_id,))
+            successor = replace(own, cluster_id=UUID(int=7), name=name, lineage=lineage)
+            await bucket.put(RecordName(1, 1).key(successor.cluster_id), (encode_record(successor),))
+            await asyncio.sleep(35)
+            assert await demo.condition(CLUSTER) == ("True", reason)
+
+    run(scenario())
