@@ -131,17 +131,28 @@ class DiskThreads:
         self.removals = threads.pool("disk-removals")
         self.spares = threads.pool("log-spares")
         self._openings = threads.pool("log-openings", OPENING_THREADS)
+        self.verification = threads.pool("log-verification")
+        self.trials = threads.pool("disk-trials")
+        self._jobs: set[asyncio.Future[object]] = set()
         self._parallel_jobs: set[asyncio.Future[object]] = set()
         self.on_error: Callable[[OSError], None] = _ignore
         """Called on the event loop's thread with each OSError that `run` raises."""
 
     async def run(self, work: Callable[[], object]) -> object:
         """Run `work` in the disk thread, after all earlier jobs. Returns its result or raises its exception."""
+        job = self._loop.run_in_executor(self.executor, work)
+        self._jobs.add(job)
         try:
-            return await self._loop.run_in_executor(self.executor, work)
+            return await job
         except OSError as error:
             self.on_error(error)
             raise
+        finally:
+            self._jobs.discard(job)
+
+    def unfinished_jobs(self) -> set[asyncio.Future[object]]:
+        """Return the jobs of `run` and `run_parallel` that are queued or running."""
+        return self._jobs | self._parallel_jobs
 
     async def run_parallel(self, work: Callable[[], object]) -> object:
         """Run a job that opens or closes logs. These jobs run in parallel, because file systems batch their syncs."""
@@ -163,6 +174,8 @@ class DiskThreads:
         self.changes.shutdown()
         self.spares.shutdown()
         self.removals.shutdown()
+        self.verification.shutdown()
+        self.trials.shutdown()
 
 
 def _ignore(error: OSError) -> None:

@@ -411,6 +411,9 @@ class BrokerConfig(TieringConfig):
         "memory, as in Kafka.",
         choices=("Fsync", "Replicated"),
     )
+    log_scrub_interval_ms: int = key(
+        6 * 3_600_000, "Interval between passes that verify and repair all files on the volume.", minimum=1000
+    )
     log_retention_check_interval_ms: int = key(
         300_000,
         "Interval between checks for segments to delete.",

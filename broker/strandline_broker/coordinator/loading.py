@@ -93,7 +93,13 @@ async def replay_log(
         before = offset
         for position, header in iter_batches(data):
             batch = data[position : position + header.size]
-            if not crc_ok(batch):
+            # The checksum does not cover the base offset, and one that is too high would skip the later batches.
+            if (
+                not crc_ok(batch)
+                or header.next_offset > log.end_offset
+                or (position and header.base_offset < offset)
+            ):
+                log.report_damage(before)
                 raise KafkaError(
                     ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: corrupt batch at {header.base_offset}"
                 )
@@ -102,6 +108,7 @@ async def replay_log(
                 return pause.records
             offset = header.next_offset
         if offset == before:
+            log.report_damage(offset)
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: no whole batch at {offset}")
         await pause.wait()
     if pause.records >= _MANY_RECORDS:

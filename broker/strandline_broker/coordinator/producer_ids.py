@@ -21,6 +21,7 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Unavailable, retry_on_conflict
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.checksums import verified, with_checksum
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -131,7 +132,7 @@ class ProducerIds:
 
     def _load(self) -> range:
         try:
-            saved = orjson.loads(self._disk.read_bytes(RESERVE_FILE))
+            saved = orjson.loads(verified(self._disk.read_bytes(RESERVE_FILE)))
             return range(int(saved["first"]), int(saved["end"]))
         except FileNotFoundError:
             return range(0)
@@ -140,5 +141,5 @@ class ProducerIds:
             return range(0)
 
     async def _save(self, block: range) -> None:
-        data = orjson.dumps({"first": block.start, "end": block.stop})
+        data = with_checksum(orjson.dumps({"first": block.start, "end": block.stop}))
         await self._run_blocking(lambda: self._disk.write_atomic(RESERVE_FILE, data))

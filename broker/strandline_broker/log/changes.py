@@ -109,6 +109,11 @@ class FileChanges:
         """The number of unfinished steps."""
         return self.added - self._finished
 
+    @property
+    def running(self) -> int:
+        """The number of the step that a thread is running, or 0."""
+        return self._ran + 1 if self._is_running else 0
+
     # -- the event loop ----------------------------------------------------------------------------------------
 
     def add(

@@ -7,7 +7,8 @@ Formats (Kafka `CheckpointFile`): a version (0), the number of entries, then one
 - `leader-epoch-checkpoint`: `<epoch> <start offset>`
 - `partition.metadata`: `version: 0` and `topic_id: <22 characters of URL-safe base64>`
 
-The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content.
+The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content. Each file
+ends with a checksum (`checksums.py`), unless an earlier version wrote it.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ import base64
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
+
+from strandline_broker.log.checksums import verified, with_checksum
 
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
@@ -34,12 +37,14 @@ class CorruptCheckpoint(ValueError):  # noqa: N818 # named for the condition
 
 def _encode(lines: Iterable[str]) -> bytes:
     entries = list(lines)
-    return "\n".join(["0", str(len(entries)), *entries, ""]).encode()
+    content = "\n".join(["0", str(len(entries)), *entries, ""]).encode()
+    # Kafka allows white space only after an entry. Any damage to a file without entries is a syntax error.
+    return with_checksum(content) if entries else content
 
 
 def _decode(data: bytes, path: str) -> list[list[str]]:
     try:
-        lines = data.decode("ascii").split("\n")
+        lines = verified(data).decode("ascii").split("\n")
         if not data:
             return []
         if lines[0] != "0":
@@ -121,13 +126,13 @@ def read_numbers(disk: Disk, path: str, count: int) -> list[int] | None:
 def encode_partition_metadata(topic_id: UUID) -> bytes:
     """Encode a `partition.metadata` file."""
     text = base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
-    return f"version: 0\ntopic_id: {text}".encode()
+    return with_checksum(f"version: 0\ntopic_id: {text}".encode())
 
 
 def decode_partition_metadata(data: bytes) -> UUID:
     """Return the topic id of a `partition.metadata` file. Raises CorruptCheckpoint."""
     try:
-        values = dict(line.split(": ", 1) for line in data.decode("ascii").splitlines() if line)
+        values = dict(line.split(": ", 1) for line in verified(data).decode("ascii").splitlines() if line)
         return UUID(bytes=base64.urlsafe_b64decode(values["topic_id"].strip() + "=="))
     except (ValueError, KeyError) as error:
         raise CorruptCheckpoint(f"partition.metadata: {error}") from error

@@ -47,8 +47,10 @@ in Kafka.
 |-----------------------|-------------|
 | success | the checkpoint advances and retention is applied |
 | CleaningAborted | none; the log remains a candidate |
-| a corrupt or malformed batch, or a bug | the log is *uncleanable* until the broker restarts or the log is recreated |
-| a failing or full disk | the log is retried after a minute |
+| a malformed batch, or a bug | the log is *uncleanable* until its configuration changes or the broker restarts |
+| a failing or full disk, or damage that awaits its repair | the log is retried after a minute |
+
+An uncleanable log, and one that has failed twice in a row, is reported as `CleanerStopped`.
 
 Source: Kafka `LogCleaner`, `LogCleanerManager` (`cleanableOffsets`, `grabFilthiestCompactedLog`), `Cleaner` (`doClean`,
 `groupSegmentsBySize`), `LocalLog.replaceSegments`, `LogLoader.load`.
@@ -57,8 +59,9 @@ Source: Kafka `LogCleaner`, `LogCleanerManager` (`cleanableOffsets`, `grabFilthi
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from functools import partial
@@ -81,6 +84,8 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import CLEANED_SUFFIX, SWAP_SUFFIX
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.segment import Segment
+from strandline_broker.problems import Kind, PartitionId
+from strandline_broker.seams.disk import DiskError
 
 if TYPE_CHECKING:
     from strandline_broker.log.checkpoints import TopicPartition
@@ -152,8 +157,14 @@ class LogCleaner:
         stable_offset_of: Callable[[Log], int],
         high_watermark_of: Callable[[Log], int],
         removal_limit_of: Callable[[Log], RemovalLimit],
+        verify: Callable[[Log, int], Awaitable[bool]] | None = None,
     ) -> None:
-        """`executor` must run one job at a time. `stable_offset_of` returns a log's last stable offset."""
+        """`executor` must run one job at a time. `stable_offset_of` returns a log's last stable offset.
+
+        `verify` returns whether a log is intact below an offset. A cleaning deletes records because of offsets and
+        transaction indexes, which have no checksum.
+        """
+        self._verify = verify
         self._logs = logs
         self._clock = clock
         self._executor = executor
@@ -163,7 +174,9 @@ class LogCleaner:
         self._high_watermark_of = high_watermark_of
         self._removal_limit_of = removal_limit_of
         self.metrics = CleanerMetrics()
-        self._uncleanable: dict[Log, str] = {}
+        # The configuration with which each uncleanable log has failed.
+        self._uncleanable: dict[Log, LogConfig] = {}
+        self._reported: dict[Log, PartitionId] = {}
         self._retry_at_s: dict[Log, float] = {}
         self._current: Cleaning | None = None
         self._wake = asyncio.Event()
@@ -208,11 +221,27 @@ class LogCleaner:
         if found is None or self._stopping:
             return False
         key, best = found
+        if self._verify is not None:
+            log, sync_round = best.log, best.log.sync_round
+            try:
+                is_verified = await self._verify(log, best.upper_offset)
+                if not is_verified and log.damage:
+                    raise DiskError(errno.EBADMSG, f"{log.damage[0][1].records} are damaged")
+            except OSError as error:
+                self._note_failure(key, log, error)
+                return False
+            if (
+                not is_verified
+                or self._stopping
+                or log.sync_round != sync_round
+                or not self._may_clean(key, log)
+            ):
+                return False
         return await self._clean(key, best)
 
     async def _choose_log(self) -> tuple[TopicPartition, Candidate] | None:
         now_ms = self._clock.now_ms()
-        self._forget_closed_logs()
+        self._forget_past_failures()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
         for number, (key, log) in enumerate(self._logs.logs.copy().items(), 1):
             if number % _LOGS_PER_SLICE == 0:
@@ -221,7 +250,7 @@ class LogCleaner:
                 try:
                     entry = candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
                 except Exception as error:  # noqa: BLE001 # one bad log must not block the others
-                    self._note_failure(log, error)
+                    self._note_failure(key, log, error)
                     continue
                 candidates[log] = key, entry
         entries = [entry for _, entry in candidates.values()]
@@ -232,11 +261,29 @@ class LogCleaner:
             return None
         return candidates[best.log]
 
-    def _forget_closed_logs(self) -> None:
+    def _forget_past_failures(self) -> None:
+        """Forget the failures of logs that are closed or no longer compacted, or whose configuration has changed."""
         open_logs = set(self._logs)
-        for table in (self._uncleanable, self._retry_at_s):
-            for log in table.keys() - open_logs:
-                del table[log]
+        for log in [*self._uncleanable, *self._retry_at_s]:
+            if (
+                log not in open_logs
+                or not log.config.compact
+                or self._uncleanable.get(log, log.config) != log.config
+            ):
+                self._forget_failure(log)
+
+    def _forget_failure(self, log: Log) -> None:
+        self._uncleanable.pop(log, None)
+        self._retry_at_s.pop(log, None)
+        if (partition_id := self._reported.pop(log, None)) is not None:
+            self._logs.problems.clear(Kind.CLEANER_STOPPED, partition_id)
+
+    def _report_stopped(self, key: TopicPartition, log: Log, error: Exception) -> None:
+        if (topic_id := self._logs.topic_id(*key)) is not None:
+            self._reported[log] = (topic_id, key[1])
+            self._logs.problems.report(
+                Kind.CLEANER_STOPPED, f"compaction failed: {error}", self._reported[log]
+            )
 
     def _may_clean(self, key: TopicPartition, log: Log) -> bool:
         return (
@@ -269,12 +316,13 @@ class LogCleaner:
             self.metrics.aborted += 1
             return False
         except Exception as error:  # noqa: BLE001 # one bad log must not block the others
-            self._note_failure(log, error)
+            self._note_failure(key, log, error)
             return False
         finally:
             self._current = None
             self.metrics.cpu_s += getattr(worker, "cpu_s", 0.0)
             await self._run_blocking(worker.close)
+        self._forget_failure(log)
         self._note_success(best, outcome, self._clock.monotonic() - started)
         if outcome.removals_deferred and limit.follower_id >= 0:
             self._note_deferred(log, outcome, limit)
@@ -368,7 +416,7 @@ class LogCleaner:
             limit.follower_id,
         )
 
-    def _note_failure(self, log: Log, error: Exception) -> None:
+    def _note_failure(self, key: TopicPartition, log: Log, error: Exception) -> None:
         if log.failed:
             # The log is offline. It becomes a candidate again when it is reopened.
             logger.warning("%s: cleaning stopped because the log is offline: %s", log.directory, error)
@@ -377,12 +425,18 @@ class LogCleaner:
         self.metrics.failed += 1
         if isinstance(error, OSError):
             logger.warning("%s: cleaning failed, retrying in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
+            if log in self._retry_at_s:
+                self._report_stopped(key, log, error)
             self._retry_at_s[log] = self._clock.monotonic() + _DISK_RETRY_S
             return
         logger.error(
-            "%s will not be compacted until the broker restarts: %s", log.directory, error, exc_info=error
+            "%s is not compacted until its configuration changes: %s",
+            log.directory,
+            error,
+            exc_info=error,
         )
-        self._uncleanable[log] = str(error)
+        self._uncleanable[log] = log.config
+        self._report_stopped(key, log, error)
 
     def _resume_retention(self, log: Log) -> None:
         """Apply the retention that the cleaning deferred, and request a sync of the renamed files."""

@@ -169,6 +169,11 @@ class Job:
     removable_below: int = LONG_MAX
     """Expired tombstones and markers are removed only below this offset."""
 
+    @property
+    def delete_horizon_ms(self) -> int:
+        """When tombstones may be removed. The limit leaves room for the timestamp deltas, which are relative to it."""
+        return min(self.now_ms + self.delete_retention_ms, LONG_MAX // 2)
+
     def log_config(self) -> LogConfig:
         """Return the configuration for the new segments."""
         return LogConfig(
@@ -464,7 +469,7 @@ class InlineWorker:
         if selection.kept == 0:
             return (empty_batch(header) if keep else None), header.max_timestamp
         needs_horizon = selection.tombstones and not header.has_delete_horizon
-        new_horizon = job.now_ms + job.delete_retention_ms if needs_horizon else None
+        new_horizon = job.delete_horizon_ms if needs_horizon else None
         if selection.kept == header.record_count and new_horizon is None:
             return batch, header.max_timestamp
         return rewrite_batch(data, selection, header, new_horizon)
@@ -483,7 +488,6 @@ class InlineWorker:
     ) -> tuple[memoryview | bytearray | None, int]:
         """Clean a control batch like `_clean_batch`. Index its aborted transaction in `segment` if that is still needed."""
         had_batches, aborted = self._transactions.end(header)
-        now_ms = self._job.now_ms
         if had_batches or not header.is_transactional or header.base_offset >= self._mapped_end:
             if aborted is not None:
                 segment.index_for_transactions().add((aborted,))
@@ -491,7 +495,7 @@ class InlineWorker:
             data, position, end = _records(source, chunk, start, header)
             everything = Selection([(position, end)], header.record_count, tombstones=False, keyless=0)
             result.records_kept += header.record_count
-            return rewrite_batch(data, everything, header, now_ms + self._job.delete_retention_ms)
+            return rewrite_batch(data, everything, header, self._job.delete_horizon_ms)
         elif not header.record_count or self._claim_removal(header, result):
             keep = keep or self._is_last_of_producer(header)
             if header.record_count:

@@ -10,7 +10,7 @@ import logging
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from strandline_broker.log.checkpoints import encode_numbers, read_numbers
+from strandline_broker.log.checkpoints import CorruptCheckpoint, encode_numbers, read_numbers
 from strandline_broker.log.names import COMPACTION_HISTORY
 from strandline_broker.wire.fetch import NEVER_COMPACTED, CompactionOffsets
 
@@ -38,8 +38,8 @@ class CompactionHistory:
         "superseded_below",
     )
 
-    def __init__(self, disk: Disk, directory: str, lock: threading.Lock) -> None:
-        """Load the history; `lock` orders writes with the log's deletion. Raises CorruptCheckpoint, DiskError."""
+    def __init__(self, disk: Disk, directory: str, lock: threading.Lock, log_end: int = 0) -> None:
+        """Load the history; `lock` orders writes with the log's deletion. Raises DiskError."""
         self._disk = disk
         self._path = f"{directory}/{COMPACTION_HISTORY}"
         self._lock = lock
@@ -50,7 +50,11 @@ class CompactionHistory:
         """The `removed_below` that a leader last sent. It is not stored."""
         self.replays = 0
         """The number of running replays, which must not miss a tombstone or marker."""
-        stored = read_numbers(disk, self._path, 5)
+        try:
+            stored = read_numbers(disk, self._path, 5)
+        except CorruptCheckpoint as error:
+            logger.error("%s; assuming that the whole log was compacted", error)
+            stored = [log_end, log_end, log_end, *NO_SOURCE]
         if stored is not None:
             self.offsets = CompactionOffsets(*stored[:3])
             self.source = (stored[3], stored[4])
@@ -116,6 +120,11 @@ class CompactionHistory:
                 self._store(CompactionOffsets(offset, offset, self.offsets.removals + 1), NO_SOURCE)
         self.leader_removed_below = 0
         self.superseded_below = offset
+
+    def store(self) -> None:
+        """Write the file again from memory. Blocks. Raises DiskError."""
+        with self._lock:
+            self._store(self.offsets, self.source)
 
     def _raised(self, compacted_below: int, removed_below: int) -> CompactionOffsets:
         own = self.offsets

@@ -7,7 +7,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
     from concurrent.futures import Executor
 
     from strandline_broker.log.log import Log
@@ -32,11 +32,17 @@ class FileWorker:
         self._executor = executor
         self._on_failed = on_failed
         self._active: dict[Log, None] = {}
+        self._finished_jobs = 0
 
     @property
     def pending(self) -> int:
         """The number of unfinished steps of all logs."""
         return sum(log.changes.pending for log in tuple(self._active))
+
+    def awaited(self) -> list[Hashable]:
+        """Return tokens for the running steps or else for the queue, each of which changes when that work advances."""
+        running: list[Hashable] = [(log, step) for log in self._active if (step := log.changes.running)]
+        return running or ([(self, self._finished_jobs)] if self._active else [])
 
     def request(self, log: Log) -> None:
         """Schedule the steps of `log`, unless they are already scheduled."""
@@ -52,6 +58,7 @@ class FileWorker:
             logger.warning("the event loop is closed; discarding the file changes of %s", log.directory)
 
     def _finish(self, log: Log) -> None:
+        self._finished_jobs += 1
         try:
             if not log.changes.finish():
                 self._on_failed(log)

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Final
 
@@ -59,6 +59,8 @@ class Flusher:
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. The threads share this deque, so it is never replaced.
         self._queue: deque[list[SyncWork]] = deque()
+        # The first sync of each list that a thread is working on.
+        self._running: set[SyncWork] = set()
         self._threads = 0
         self._threads_wanted = 1
         self._idle: asyncio.Future[None] | None = None
@@ -70,6 +72,10 @@ class Flusher:
         self._requested[log] = None
         if self._threads < self._threads_wanted:
             self._start()
+
+    def awaited(self) -> list[Hashable]:
+        """Return tokens for the running syncs and for the queue, each of which changes when that work advances."""
+        return [*self._running.copy(), (self, self.groups)] if self._threads else []
 
     def _start(self) -> None:
         """Submit the requested syncs to a thread."""
@@ -101,10 +107,12 @@ class Flusher:
                 works = self._queue.popleft()
             except IndexError:
                 break  # another thread took the last one
+            self._running.add(works[0])
             if len(works) == 1:
                 works[0].run()
             else:
                 sync_together(works[0].log.disk, works)
+            self._running.discard(works[0])
             done += works
             if self._queue and self._loop.time() - started_s > _SLOW_SYNC_S:
                 self._report(done, ended=False, slow=True)

@@ -48,6 +48,7 @@ from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
     LOG_SUFFIX,
+    split_name,
 )
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
@@ -79,6 +80,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.log.config import LogConfig
+    from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.epochs import LeaderEpochs
     from strandline_broker.log.producers import ProducerEntry, Verification
     from strandline_broker.log.spares import Spares
@@ -118,6 +120,22 @@ class RecoveryPointKeeper(Protocol):
     def write_failed(self, error: OSError) -> None:
         """Report that an append failed with a disk error."""
         ...
+
+
+class DamageWatcher:
+    """Is told about damage to a log. The broker's watcher repairs and reports it, and this one does nothing."""
+
+    def damage_suspected(self, log: Log, offset: int) -> None:
+        """Verify the segment that contains `offset` soon."""
+
+    def damage_changed(self, log: Log) -> None:
+        """Handle a change of `Segment.damage` in one of the log's segments."""
+
+    def repaired(self, log: Log, what: str) -> None:
+        """Record that a file or a range of records has been repaired."""
+
+
+_NO_WATCHER: Final = DamageWatcher()
 
 
 class RunningCleaning(Protocol):
@@ -175,6 +193,7 @@ class Log:
         "pause_count",
         "producers",
         "recovery",
+        "replayed_from",
         "request_sync",
         "segments",
         "small_files_lock",
@@ -185,6 +204,7 @@ class Log:
         "sync_round",
         "synced_end",
         "tier",
+        "watcher",
     )
 
     # -- opening ---------------------------------------------------------------------------------------------
@@ -195,6 +215,7 @@ class Log:
         self.disk = files.disk
         self.directory = directory
         self.keeper: RecoveryPointKeeper | None = None
+        self.watcher = _NO_WATCHER
         self.cleaning: RunningCleaning | None = None
         self.small_files_lock = threading.Lock()
         self.in_background: Callable[[Callable[[], None]], object] = lambda job: job()
@@ -266,10 +287,14 @@ class Log:
             start_offset=start_offset,
             names_synced=names_synced,
         )
-        self.compaction = CompactionHistory(self.disk, self.directory, self.small_files_lock)
+        self.compaction = CompactionHistory(
+            self.disk, self.directory, self.small_files_lock, loaded.report.end_offset
+        )
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
         self.snapshots: list[int] = loaded.snapshots
+        self.replayed_from = self._newest_snapshot
+        """The lowest offset from which the producer state was derived from the headers on disk."""
         self.start_offset = self._wanted_start = loaded.start_offset
         self.tier: LogTier | None = loaded.tier
         self.staged: list[Batch] = []
@@ -355,6 +380,33 @@ class Log:
         self.active.force_roll_check()
         if config.compact and self.tier is not None:
             self.tier.withdraw_release()
+
+    @property
+    def _newest_snapshot(self) -> int:
+        return self.snapshots[-1] if self.snapshots else 0
+
+    @property
+    def gaps_below(self) -> int:
+        """The offset up to which records may be missing between batches. An earlier version kept no compaction history."""
+        return (
+            LONG_MAX
+            if self._config.compact
+            else max(self.compaction.offsets.compacted_below, self._wanted_start)
+        )
+
+    @property
+    def damage(self) -> list[tuple[Segment, DamagedRange]]:
+        """The known damaged ranges that end above the log start."""
+        return [
+            (segment, damaged)
+            for segment in self.segments
+            for damaged in segment.damage
+            if damaged.end_offset > self.start_offset
+        ]
+
+    def report_damage(self, offset: int) -> None:
+        """Have the segment that contains `offset` verified and repaired, because a reader has found it corrupt."""
+        self.watcher.damage_suspected(self, offset)
 
     def fail(self, reason: str) -> None:
         """Take the log offline."""
@@ -498,8 +550,11 @@ class Log:
             )
         self.epochs.assign(epoch, self._next_offset)
 
-    def append_follower(self, batches: memoryview) -> int:
+    def append_follower(self, batches: memoryview, leader_epoch: int = -1, gaps_below: int = LONG_MAX) -> int:
         """Append batches with the offsets and epochs that the leader assigned, and return the last offset.
+
+        The checksum covers neither field. No batch may therefore exceed the current `leader_epoch`, if that is given, or
+        skip offsets above `gaps_below`.
 
         An incomplete last batch is ignored. Returns -1 if there was no complete batch. Raises KafkaError with
         CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE (a batch starts below the log end) or KAFKA_STORAGE_ERROR.
@@ -508,7 +563,7 @@ class Log:
             self._raise_offline()
         assert not self.staged, "a leader's batches are staged"
         try:
-            self._stage_follower(batches)
+            self._stage_follower(batches, leader_epoch, gaps_below)
         except (DecodeError, KafkaError) as error:
             self._unstage()
             self.epochs.truncate_from_end(self.end_offset)
@@ -520,7 +575,7 @@ class Log:
         self.commit()
         return self.end_offset - 1
 
-    def _stage_follower(self, batches: memoryview) -> None:
+    def _stage_follower(self, batches: memoryview, leader_epoch: int, gaps_below: int) -> None:
         roll_timestamp = self.active.roll_timestamp
         for position, header in iter_batches(batches):
             base_offset, length, epoch, magic, crc, _, delta, _, timestamp, producer_id, _, _, _ = header
@@ -533,8 +588,15 @@ class Log:
                     ErrorCode.OFFSET_OUT_OF_RANGE,
                     f"{self.directory}: cannot append offset {base_offset} below the log end {self._next_offset}",
                 )
-            if epoch > self.epochs.latest_epoch:
-                self.epochs.assign(epoch, base_offset)
+            if base_offset > self._next_offset and base_offset > gaps_below:
+                raise DecodeError(f"batch with offset {base_offset} where {self._next_offset} was expected")
+            if epoch != self.epochs.latest_epoch:
+                if leader_epoch >= 0 and not self.epochs.latest_epoch < epoch <= leader_epoch:
+                    raise DecodeError(
+                        f"batch at offset {base_offset} with the impossible leader epoch {epoch}"
+                    )
+                if epoch > self.epochs.latest_epoch:
+                    self.epochs.assign(epoch, base_offset)
             if producer_id >= 0:
                 if header.is_control:
                     note_control_batch(self.producers, header, batch)
@@ -573,6 +635,9 @@ class Log:
                 active.append(staged, self._staged_bytes)
         except OSError as error:
             self._undo(error)
+        except CorruptBatch as error:
+            self.report_damage(active.base_offset)
+            self._undo(DiskError(errno.EBADMSG, str(error)))
         self._staged_bytes = 0
         self._active_dirty = True
         self.end_offset = self.producers.map_end_offset = self._next_offset
@@ -592,7 +657,7 @@ class Log:
     def _undo(self, error: OSError) -> None:
         """Roll back a failed commit. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self._unstage()
-        if self.keeper is not None and not self.failed:
+        if self.keeper is not None and not self.failed and error.errno != errno.EBADMSG:
             self.keeper.write_failed(error)
         self._needs_roll_check = True
         # The next sync must make the removal of the failed batches durable before it records a new epoch.
@@ -778,6 +843,27 @@ class Log:
         else:
             self.snapshots.pop()
 
+    def sync_indexes(self, segment: Segment) -> None:
+        """Schedule a sync of the offset index and the time index of a segment, which were rebuilt."""
+        self._companions += [
+            ClosedFile(self.disk, index.path) for index in (segment.offset_index, segment.time_index)
+        ]
+        self._sync_companions(self.end_offset)
+
+    def replace_snapshot(self, offset: int) -> None:
+        """Delete a damaged producer snapshot, and write one at the log end unless there is one."""
+        if offset in self.snapshots:
+            self.snapshots.remove(offset)
+            self._remove_snapshot(offset)
+            self.take_snapshot()
+
+    def replay_producers(self, offset: int) -> None:
+        """Derive the producer state again, because a replay has met damaged batches at `offset`. Raises DiskError."""
+        assert not self.staged, "batches are staged"
+        while self.snapshots and self.snapshots[-1] > offset:
+            self._remove_snapshot(self.snapshots.pop())
+        self._load_producers()
+
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
         self._flush_transactions()
@@ -849,6 +935,8 @@ class Log:
                 segment, start = self._find(offset)
             beyond = upper_offset >= segment.next_offset
             end = segment.size if beyond else segment.position_of(upper_offset)
+            if segment.damage:
+                end = self._end_before_damage(segment, start, end)
             length = end - start
             if length > max_bytes:
                 length = segment.cut(start, start + max_bytes) - start
@@ -862,11 +950,26 @@ class Log:
                 return None
             return FileSlice(segment.file_to_send, start, length)
         except CorruptBatch as error:
-            raise _corrupt(error) from error
+            raise self._corrupt(error) from error
         except OSError as error:
             if is_out_of_descriptors(error):
                 return None  # other responses hold all descriptors; the client will fetch again
             raise self._storage_error(error) from error
+
+    def _end_before_damage(self, segment: Segment, start: int, end: int) -> int:
+        """Return where a read of `[start, end)` must stop. Raises KafkaError if its first batch is damaged."""
+        for damaged in segment.damage:
+            if damaged.start <= start < damaged.end:
+                # Clients retry this code, whereas the Java consumer fails on CORRUPT_MESSAGE.
+                raise self._storage_error(f"{damaged.records} are damaged and not repaired yet")
+            if start < damaged.start:
+                return min(end, damaged.start)
+        return end
+
+    def _corrupt(self, error: CorruptBatch) -> KafkaError:
+        logger.error("corrupt batch: %s", error)
+        self.report_damage(split_name(error.path.rpartition("/")[2])[0])
+        return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
 
     def _find(self, offset: int) -> tuple[Segment, int]:
         """Return the segment and position of the first batch that ends at or above `offset`."""
@@ -875,6 +978,8 @@ class Log:
         position = segment.position_of(offset)
         # Compaction may have emptied the end of a segment.
         while position >= segment.size and segment is not self.active:
+            if self.gaps_below < segment.next_offset:
+                raise CorruptBatch(segment.path, position, f"the file ends before offset {offset}")
             index += 1
             segment = self.segments[index]
             position = 0
@@ -904,7 +1009,7 @@ class Log:
                 floor = seen_to
                 await asyncio.sleep(0)
         except CorruptBatch as error:
-            raise _corrupt(error) from error
+            raise self._corrupt(error) from error
 
     async def max_timestamp(self, upper_offset: int) -> OffsetAt | None:
         """Return the first record with the largest timestamp below `upper_offset`, None if none has a timestamp."""
@@ -921,7 +1026,7 @@ class Log:
             header = best.header
             found = await best.first_record(header.max_timestamp, self.start_offset)
         except CorruptBatch as error:
-            raise _corrupt(error) from error
+            raise self._corrupt(error) from error
         # If no record has the timestamp that the header claims, fall back to the batch's last offset.
         return found or (header.max_timestamp, header.last_offset, header.leader_epoch)
 
@@ -1016,11 +1121,13 @@ class Log:
         position = segment.position_of(offset)
         end = segment.base_offset
         _, start = segment.offset_index.lookup(offset - 1)
-        for batch_position, header in segment.headers(start):
+        for batch_position, header in segment.intact_headers(start):
             if batch_position >= position:
                 break
             end = header.next_offset
-        return min(offset, end)
+        return min(
+            offset, max([end, *(damaged.end_offset for damaged in segment.damage if damaged.end <= position)])
+        )
 
     def _lower_recovery_point(self, offset: int) -> None:
         """Lower the recovery point to `offset` before the records from there on change. Raises DiskError."""
@@ -1057,19 +1164,23 @@ class Log:
         self.synced_end = min(self.synced_end, end)
         while self.snapshots and self.snapshots[-1] > end:
             self._remove_snapshot(self.snapshots.pop())
+        self._load_producers()
+        self._active_dirty = True
+        self.dirty_directories.add(self.directory)
+        self.sync()
+
+    def _load_producers(self) -> None:
         self.snapshots = load_producers(
             self.producers,
             self.segments,
             self.snapshots,
             self.start_offset,
-            end,
+            self.end_offset,
             self.now_ms,
             self._remove_snapshot,
         )
-        self.producers.take_aborted()  # the transaction indexes were truncated with their segments
-        self._active_dirty = True
-        self.dirty_directories.add(self.directory)
-        self.sync()
+        self.replayed_from = min(self.replayed_from, self._newest_snapshot)
+        self.producers.take_aborted()  # the transaction indexes already have these entries
 
     def _remove_snapshot(self, offset: int) -> None:
         self.changes.add(partial(self.disk.remove, snapshot_path(self.directory, offset)))
@@ -1172,6 +1283,11 @@ class Log:
             self._store_start(partial(tier.store, tier.log_start))
             self.tier = tier
         return self.tier
+
+    def store_start_again(self) -> None:
+        """Write the local log start again, unless a new one is about to replace it. Raises KafkaError if inline."""
+        if not self.is_moving_start:
+            self._store_start(self._start_writer(self.start_offset))
 
     def _store_start(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
         """Add a step that writes a log start. A failure leaves the log online. Raises KafkaError if inline."""
@@ -1375,11 +1491,6 @@ class Log:
             self.cleaning.abort()
         for segment in self.segments:
             segment.forget_files()
-
-
-def _corrupt(error: CorruptBatch) -> KafkaError:
-    logger.error("corrupt batch: %s", error)
-    return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
 
 
 class SyncWork:

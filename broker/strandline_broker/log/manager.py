@@ -18,7 +18,7 @@ import json
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -37,12 +37,15 @@ from strandline_broker.log.checkpoints import (
     encode_partition_metadata,
     encode_single_offset,
     read_offsets,
+    read_single_offset,
 )
+from strandline_broker.log.checksums import has_checksum
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, FileCache
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
+    LOG_START_CHECKPOINT,
     LOG_SUFFIX,
     PARTITION_METADATA,
     TIER_LOG_START,
@@ -205,6 +208,8 @@ class LogManager:
     def _read_offsets(self, name: str, present: set[TopicPartition]) -> dict[TopicPartition, int]:
         try:
             offsets = read_offsets(self._disk, self._path(name))
+            if name == LOG_STARTS:
+                offsets = self._checked_starts(offsets)
             kept = {key: offset for key, offset in offsets.items() if key in present}
             if len(kept) < len(offsets):
                 # Rewrite the file now. Otherwise a crash before the next checkpoint could apply it to a new log.
@@ -213,6 +218,19 @@ class LogManager:
         except CorruptCheckpoint as error:
             logger.warning("ignoring a corrupt checkpoint file: %s", error)
             return {}
+
+    def _checked_starts(self, starts: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
+        """Limit the offsets of a checkpoint without a checksum to those in each log's own file, which is written first."""
+        if not starts or has_checksum(self._disk.read_bytes(self._path(LOG_STARTS))):
+            return starts
+        checked = {}
+        for key, offset in starts.items():
+            with suppress(CorruptCheckpoint, OSError):
+                own = read_single_offset(
+                    self._disk, self._path(f"{log_directory(*key)}/{LOG_START_CHECKPOINT}")
+                )
+                checked[key] = min(offset, own or 0)
+        return checked
 
     def _open(
         self, key: TopicPartition, config: LogConfig, *, clean: bool, names_synced: bool = False
@@ -664,6 +682,10 @@ class LogManager:
         if self._written.pop(name, None) != offsets:
             self._disk.write_atomic(self._path(name), encode_offsets(offsets))
         self._written[name] = offsets
+
+    def forget_written(self, name: str) -> None:
+        """Make the next checkpoint write a file even if its offsets are unchanged. Hold `checkpoint_lock`."""
+        self._written.pop(name, None)
 
     def store_recovery_point(self, log: Log, offset: int) -> None:
         """Lower the recorded recovery point before a truncation (see `log.RecoveryPointKeeper`)."""

@@ -557,7 +557,7 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
     first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
     for segment in segments[first:]:
         try:
-            for position, header in segment.headers(segment.position_of(start_offset)):
+            for position, header in segment.intact_headers(segment.position_of(start_offset)):
                 if header.base_offset >= end_offset:
                     break
                 note_batch(producers, segment, position, header)

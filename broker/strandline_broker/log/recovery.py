@@ -1,8 +1,10 @@
 """Log recovery: finds a log's files, decides which of them can be trusted and rebuilds the rest.
 
 After a clean shutdown the files are trusted, and sealed segments are not even read. Otherwise every batch is validated,
-starting with the segment of the recovery point. The log is truncated at the first batch that is torn, corrupt or out of
-order.
+starting with the segment of the recovery point. The log is truncated at the first batch that a crash has torn.
+
+A crash cannot explain a bad batch that was synced, or one that is wrong in a single bit. Such a batch may have been
+acknowledged, so recovery keeps it and all later batches, and lists it in `Segment.damage` for a repair.
 
 Data that is accepted above the recovery point is rewritten before it is synced. If only the process restarted, the data may
 have come from the page cache, and a failed sync of the previous process leaves pages there that no later sync writes
@@ -23,6 +25,7 @@ Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSe
 from __future__ import annotations
 
 import logging
+import threading
 from bisect import bisect_right
 from dataclasses import dataclass
 from itertools import groupby
@@ -32,16 +35,16 @@ from strandline_broker.log.checkpoints import (
     CorruptCheckpoint,
     encode_epochs,
     read_epochs,
-    read_single_offset,
 )
+from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.damage import DamagedRange, Expected, flipped_batch, scan_segment
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.log.files import ClosedFile
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
     LEADER_EPOCH_CHECKPOINT,
-    LOG_START_CHECKPOINT,
     LOG_SUFFIX,
     SEGMENT_SUFFIXES,
     SNAPSHOT_SUFFIX,
@@ -52,16 +55,21 @@ from strandline_broker.log.names import (
     split_name,
 )
 from strandline_broker.log.producers import ProducerState, load_producers
-from strandline_broker.log.scan import CorruptBatch, iter_headers, iter_verified
+from strandline_broker.log.scan import CorruptBatch, iter_headers
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
-from strandline_broker.log.tier import LogTier
+from strandline_broker.log.start_offsets import read_local_start, read_tier
+from strandline_broker.wire.batch import HEADER_SIZE, read_header
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from strandline_broker.log.changes import FileChanges
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.files import FileCache
+    from strandline_broker.log.tier import LogTier
     from strandline_broker.log.transactions import AbortedTransaction
-    from strandline_broker.seams.disk import Disk
+    from strandline_broker.seams.disk import Disk, File
+    from strandline_broker.wire.batch import BatchHeader
 
 logger = logging.getLogger(__name__)
 _COPY_BYTES = 1 << 20
@@ -147,6 +155,9 @@ class _Loader:
         self.unproven: list[tuple[str, int, int]] = []
         """The (path, start, end) byte ranges that were accepted above the recovery point."""
         self.epoch_changes: list[tuple[int, int]] = []
+        self.newest_batch = (-1, -1)
+        """The leader epoch and the base offset of the batch that was validated last."""
+        self.start_offset = 0
         self.checked_from = LONG_MAX
         """Base offset of the first validated segment. Earlier segments are known to be synced."""
         self.transaction_indexes: set[int] = set()
@@ -159,9 +170,10 @@ class _Loader:
         elif not (self.report.clean or names_synced):
             # A killed process may have left unsynced directory entries, and recovery relies on them being durable.
             self.disk.sync_dir(self.directory)
-        recorded_start = self._recorded_start()
-        tier = LogTier.load(self.disk, self.directory)
-        start_offset = max(start_offset, recorded_start or 0, tier.log_start if tier is not None else 0)
+        recorded_start = read_local_start(self.disk, self.directory, start_offset, clean=self.report.clean)
+        start_offset = max(start_offset, recorded_start or 0)
+        tier = read_tier(self.disk, self.directory, start_offset)
+        self.start_offset = start_offset = max(start_offset, tier.log_start if tier is not None else 0)
         self._list_files(start_offset)
         is_new = is_new or not self.segments
         if recorded_start is not None and self.segments and self.segments[0].base_offset > start_offset:
@@ -230,13 +242,6 @@ class _Loader:
             self.segments.append(segment)
 
     # -- files -----------------------------------------------------------------------------------------------
-
-    def _recorded_start(self) -> int | None:
-        try:
-            return read_single_offset(self.disk, f"{self.directory}/{LOG_START_CHECKPOINT}")
-        except CorruptCheckpoint as error:
-            logger.warning("ignoring a corrupt log start checkpoint: %s", error)
-            return None
 
     def _list_files(self, start_offset: int) -> None:
         bases: list[int] = []
@@ -368,6 +373,9 @@ class _Loader:
         if self.report.clean:
             try:
                 active.find_end()
+                # No checksum was read, but a clean shutdown records the log end as the recovery point.
+                if 0 < self.report.recovery_point != max(active.next_offset, self.start_offset):
+                    raise CorruptBatch(active.path, active.size, f"it ends at offset {active.next_offset}")
             except CorruptBatch as error:
                 logger.warning("%s: corrupt despite a clean shutdown (%s), recovering", self.directory, error)
                 self.report.clean = False
@@ -389,7 +397,8 @@ class _Loader:
             if index > first and not self._continues(self.segments[index - 1], segment, recovery_point):
                 self._remove_segments(index)
                 break
-            intact = self._recover_segment(segment)
+            is_last = index + 1 == len(self.segments)
+            intact = self._recover_segment(segment, None if is_last else self.segments[index + 1].base_offset)
             self.report.segments_checked += 1
             index += 1
             if not intact:
@@ -408,55 +417,90 @@ class _Loader:
         logger.warning("%s; the log ends there", self.report.reason)
         return False
 
-    def _recover_segment(self, segment: Segment) -> bool:
-        """Validate a segment, truncate it at the first bad batch and rebuild its indexes. Return whether it was intact."""
+    def _recover_segment(self, segment: Segment, sealed_end: int | None) -> bool:
+        """Validate a segment, truncate it at the first torn batch and rebuild its indexes. Return whether it was whole.
+
+        `sealed_end` is the base offset of the next segment, if there is one.
+        """
         file = segment.hold()
         found = segment.size
-        position = proven = 0
+        end = proven = 0
         next_offset = segment.base_offset
-        reason = ""
-        epoch = self.epoch_changes[-1][0] if self.epoch_changes else -1
         segment.start_indexing()
-        try:
-            for position, header in iter_verified(file, 0, found):
-                last_offset = header.last_offset
-                if (
-                    header.base_offset < next_offset
-                    or last_offset - segment.base_offset > MAX_RELATIVE_OFFSET
-                ):
-                    raise CorruptBatch(
-                        segment.path,
-                        position,
-                        f"offset {header.base_offset} where {next_offset} was expected",
-                    )
-                if header.leader_epoch > epoch:
-                    epoch = header.leader_epoch
-                    self.epoch_changes.append((epoch, header.base_offset))
-                segment.index_batch(position, last_offset, header.max_timestamp, header.size)
-                next_offset = last_offset + 1
-                if next_offset <= self.report.recovery_point:
-                    proven = position + header.size
-            position = found
-        except CorruptBatch as error:
-            position, reason = error.position, str(error)
+        for item in self._scan(segment, sealed_end):
+            if isinstance(item, DamagedRange):
+                logger.error(
+                    "%s at byte %d: %s; keeping it for a repair", segment.path, item.start, item.reason
+                )
+                segment.damage += (item,)
+                end, next_offset = item.end, item.end_offset
+            else:
+                position, header = item
+                self._note_epoch(header)
+                segment.index_batch(position, header.last_offset, header.max_timestamp, header.size)
+                end, next_offset = position + header.size, header.next_offset
+            if next_offset <= self.report.recovery_point:
+                proven = end
         segment.next_offset = next_offset
-        segment.size = position
+        segment.size = end
         segment.first_timestamp = None
-        if position < found:
-            logger.warning("%s; truncating %d bytes from there", reason, found - position)
-            self.report.reason = reason
-            self.report.truncated_bytes += found - position
-            file.truncate(position)
-        if proven < position:
-            self.unproven.append((segment.path, proven, position))
+        if end < found:
+            logger.warning("%s; truncating %d bytes from there", self.report.reason, found - end)
+            self.report.truncated_bytes += found - end
+            file.truncate(end)
+        if proven < end:
+            self.unproven.append((segment.path, proven, end))
         segment.release()  # recovery may open thousands of segments
-        return position == found
+        return end == found
+
+    def _scan(
+        self, segment: Segment, sealed_end: int | None
+    ) -> Iterator[tuple[int, BatchHeader] | DamagedRange]:
+        """Yield the batches and the damaged ranges of a segment, up to the first range that a crash can explain."""
+        file, size, recovery_point = segment.file, segment.size, self.report.recovery_point
+        is_synced = sealed_end is not None and sealed_end <= recovery_point
+        end_offset = sealed_end if sealed_end is not None and is_synced else segment.max_next_offset
+        expected = Expected(end_offset, self._allows_gap)
+        position, next_offset = 0, segment.base_offset
+        while position < size:
+            for item in scan_segment(file, position, size, next_offset, expected):
+                if isinstance(item, DamagedRange):
+                    break
+                yield item
+            else:
+                return
+            if (header := flipped_batch(file, item.start, size, item.first_offset)) is not None:
+                item = item._replace(end=item.start + header.size, end_offset=header.next_offset)
+            elif item.end_offset > recovery_point or (item.end == size and not _is_whole_batch(file, item)):
+                self.report.reason = f"{segment.path} at byte {item.start}: {item.reason}"
+                return
+            yield item
+            position, next_offset = item.end, item.end_offset
+
+    def _allows_gap(self, next_offset: int, header: BatchHeader) -> bool:
+        """Return False if a flipped bit explains why a batch begins above `next_offset`, and nothing else does."""
+        if (
+            header.base_offset ^ next_offset
+        ).bit_count() > 1 or header.next_offset <= self.report.recovery_point:
+            return True
+        history = CompactionHistory(self.disk, self.directory, threading.Lock(), LONG_MAX)
+        return header.base_offset <= max(history.offsets.compacted_below, self.start_offset)
+
+    def _note_epoch(self, header: BatchHeader) -> None:
+        changes, epoch = self.epoch_changes, header.leader_epoch
+        if changes and changes[-1] == self.newest_batch and epoch < changes[-1][0]:
+            changes.pop()  # epochs never decrease, so the previous batch had a damaged one
+        if not changes or epoch > changes[-1][0]:
+            changes.append((epoch, header.base_offset))
+        self.newest_batch = (epoch, header.base_offset)
 
     def _load_epochs(self, start_offset: int, end_offset: int) -> LeaderEpochs:
         path = f"{self.directory}/{LEADER_EPOCH_CHECKPOINT}"
         try:
             epochs = LeaderEpochs(read_epochs(self.disk, path))
-            changes = self.epoch_changes
+            # The file has the epochs of all synced records, and the epoch in a batch has no checksum.
+            known_end = self.report.recovery_point if epochs else 0
+            changes = [change for change in self.epoch_changes if change[1] >= known_end]
         except (FileNotFoundError, CorruptCheckpoint) as error:
             # The first sync of a log creates this file, so it may legitimately be missing before then.
             if (
@@ -477,7 +521,7 @@ class _Loader:
         changes: list[tuple[int, int]] = []
         for segment in self.segments:
             try:
-                for _, header in segment.headers():
+                for _, header in segment.intact_headers():
                     if not changes or header.leader_epoch > changes[-1][0]:
                         changes.append((header.leader_epoch, header.base_offset))
             except CorruptBatch as error:
@@ -499,6 +543,12 @@ class _Loader:
         self.disk.sync_dir(self.directory.rpartition("/")[0])
         self.names_changed = False
         self.synced = True
+
+
+def _is_whole_batch(file: File, damaged: DamagedRange) -> bool:
+    """Return whether a damaged range is as long as its first header says, so that the file has not lost its end."""
+    data = file.pread(HEADER_SIZE, damaged.start)
+    return len(data) == HEADER_SIZE and read_header(data).size == damaged.end - damaged.start
 
 
 def _rewrite_range(disk: Disk, path: str, start: int, end: int) -> None:

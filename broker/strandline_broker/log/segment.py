@@ -50,10 +50,11 @@ from strandline_broker.log.names import (
 from strandline_broker.log.scan import CorruptBatch, check_header, iter_headers
 from strandline_broker.log.transactions import TransactionIndex
 from strandline_broker.seams.disk import DiskError
-from strandline_broker.wire.batch import HEADER_SIZE, BatchHeader, read_header
+from strandline_broker.wire.batch import HEADER_SIZE, BatchHeader, crc_ok, read_header
 
 if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
+    from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.files import FileCache
     from strandline_broker.seams.disk import Buffer, Disk, File
 
@@ -103,12 +104,14 @@ class Segment:
         "bytes_since_index",
         "config",
         "created_ms",
+        "damage",
         "directory",
         "first_timestamp",
         "hints",
         "marks",
         "max_next_offset",
         "next_offset",
+        "patch_count",
         "path",
         "roll_timestamp",
         "safe_size",
@@ -145,6 +148,10 @@ class Segment:
         self._indexes_loaded = False
         self.transactions: TransactionIndex | None = None
         """The index of aborted transactions, or None if there are none."""
+        self.damage: tuple[DamagedRange, ...] = ()
+        """The ranges that are known to be damaged, in order. Reads stop before them."""
+        self.patch_count = 0
+        """The number of repairs, each of which invalidates a verification in progress."""
         self._file: File | None = None
         self._allocated = 0
         self._allocate_at = _ALLOCATE_FROM_BYTES
@@ -275,6 +282,8 @@ class Segment:
                 len(times) > 0 or self.header_at(0).max_timestamp < 0
             )
         self._indexes_loaded = True
+        if is_valid and self.size and len(times):
+            is_valid = self._confirms(*times.last_entry)
         if not is_valid and self.size:
             logger.warning("%s: missing or inconsistent index, rebuilding it", self.path)
             try:
@@ -284,6 +293,40 @@ class Segment:
             except OSError:
                 self._indexes_loaded, self._max_timestamp = False, None  # the next use starts again
                 raise
+
+    def _confirms(self, timestamp: int, offset: int) -> bool:
+        """Return False if an intact batch contradicts the last entry of the time index, on which retention relies."""
+        try:
+            position = self._search(offset)
+            if position >= self.size:
+                return False
+            header = self.header_at(position)
+        except CorruptBatch:
+            return True
+        return header.max_timestamp == timestamp or not crc_ok(
+            memoryview(self.file.pread(header.size, position))
+        )
+
+    def replace_indexes(
+        self, offsets: list[IndexEntry], times: list[IndexEntry], largest: IndexEntry
+    ) -> None:
+        """Replace both indexes with entries that a verification has collected, with relative offsets. Raises DiskError."""
+        self.start_indexing()
+        self.hints.clear()
+        self._max_timestamp, self._max_timestamp_offset = largest[0], self.base_offset + largest[1]
+        self.bytes_since_index = self.size - (offsets[-1][1] if offsets else 0)
+        for relative, position in offsets:
+            self._offset_index.append(self.base_offset + relative, position)
+        with self._time_index.rebuilding():
+            for timestamp, relative in times:
+                self._time_index.maybe_append(timestamp, self.base_offset + relative)
+        self._offset_index.flush()
+
+    def rebuild_indexes(self) -> None:
+        """Rebuild both indexes from the batch headers, as far as they are readable. Raises DiskError."""
+        self.hints.clear()
+        with suppress(CorruptBatch):
+            self._build_indexes()
 
     def _build_indexes(self) -> None:
         """Rebuild both indexes from the batch headers.
@@ -308,7 +351,7 @@ class Segment:
 
     def _checked_headers(self, start: int) -> Iterator[tuple[int, BatchHeader]]:
         """Like `headers`, but raise CorruptBatch for an offset that cannot belong to this segment."""
-        for position, header in iter_headers(self.file, start, self.size):
+        for position, header in self.intact_headers(start):
             relative = header.base_offset - self.base_offset
             if relative < 0 or relative + header.last_offset_delta > MAX_RELATIVE_OFFSET:
                 raise CorruptBatch(
@@ -378,7 +421,9 @@ class Segment:
     def load_first_timestamp(self) -> int:
         """Return the largest timestamp of the first batch, -1 for none. Raises CorruptBatch."""
         if self.first_timestamp is None:
-            self.first_timestamp = self.header_at(0).max_timestamp if self.size else NO_TIMESTAMP
+            self.first_timestamp = next(
+                (header.max_timestamp for _, header in self.intact_headers()), NO_TIMESTAMP
+            )
         return self.first_timestamp
 
     def update_roll_limits(self) -> None:
@@ -557,6 +602,7 @@ class Segment:
         self._changes.add(partial(self.file.truncate, position))
         self._forget_allocation()
         self.size = position
+        self.damage = tuple(damaged for damaged in self.damage if damaged.start < position)
         self.next_offset = min(self.next_offset, offset)
         offsets.truncate_to(offset)
         times.truncate_to(offset)
@@ -578,7 +624,30 @@ class Segment:
                 self._max_timestamp_offset = header.last_offset
             self.bytes_since_index += header.size
             self.next_offset = header.last_offset + 1
+        if self.damage:
+            self.next_offset = max(self.next_offset, self.damage[-1].end_offset)
         self.force_roll_check()
+
+    def patch(self, damaged: DamagedRange, batches: bytes) -> None:
+        """Add a step that overwrites a damaged range with verified batches of the same size. Raises DiskError.
+
+        The range counts as damaged until the step is done. A crash during the step changes no other byte.
+        """
+        assert damaged in self.damage
+        assert len(batches) == damaged.end - damaged.start
+        file = self.file
+
+        def write() -> None:
+            file.pwrite(batches, damaged.start)
+            file.datasync()
+
+        def done() -> None:
+            self.damage = tuple(other for other in self.damage if other != damaged)
+            self.patch_count += 1
+            self.first_timestamp = None
+            self.hints.clear()
+
+        self._changes.add(write, done, background=True)
 
     def find_end(self) -> None:
         """Find `next_offset` after a clean shutdown by scanning from the last index entry.
@@ -607,8 +676,27 @@ class Segment:
         return header
 
     def headers(self, position: int = 0) -> Iterator[tuple[int, BatchHeader]]:
-        """Iterate over the batch headers from `position` on. Raises CorruptBatch."""
-        return iter_headers(self.file, position, self.size)
+        """Iterate over the batch headers from `position` on. Raises CorruptBatch, also at a damaged range."""
+        return (
+            self._headers_until_damage(position)
+            if self.damage
+            else iter_headers(self.file, position, self.size)
+        )
+
+    def _headers_until_damage(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
+        damaged = next((damaged for damaged in self.damage if damaged.end > position), None)
+        yield from iter_headers(self.file, position, damaged.start if damaged is not None else self.size)
+        if damaged is not None:
+            raise CorruptBatch(
+                self.path, damaged.start, f"{damaged.records} are damaged and not repaired yet"
+            )
+
+    def intact_headers(self, position: int = 0) -> Iterator[tuple[int, BatchHeader]]:
+        """Like `headers`, but skip the damaged ranges. A caller that serves records must not skip any."""
+        for damaged in self.damage:
+            yield from iter_headers(self.file, position, damaged.start)
+            position = max(position, damaged.end)
+        yield from iter_headers(self.file, position, self.size)
 
     def position_of(self, offset: int) -> int:
         """Return the position of the first batch that ends at or above `offset`, or `size` if there is none.
@@ -617,6 +705,9 @@ class Segment:
         """
         if offset <= self.base_offset:
             return 0
+        for damaged in self.damage:
+            if damaged.first_offset <= offset <= damaged.end_offset:
+                return damaged.start if offset < damaged.end_offset else damaged.end
         position = self.marks.get(offset)
         if position is None:
             position = self.hints.get(offset)
@@ -627,15 +718,17 @@ class Segment:
 
     def _search(self, offset: int) -> int:
         indexed, start = self.offset_index.lookup(offset)
-        if start and not self._has_batch_at(indexed, start):
+        if any(damaged.start <= start < damaged.end for damaged in self.damage):
+            pass  # the scan begins after that range
+        elif start and not self._has_batch_at(indexed, start):
             # Either the index or the segment is corrupt. Scan the segment first, because a rebuild would stop at a corrupt
             # batch and lose the valid index entries after it.
-            for _ in iter_headers(self.file, 0, self.size):
+            for _ in self.intact_headers():
                 pass
             logger.warning("%s: the index is wrong about offset %d, rebuilding it", self.path, indexed)
             self._build_indexes()
             _, start = self._offset_index.lookup(offset)
-        for position, header in iter_headers(self.file, start, self.size):
+        for position, header in self.intact_headers(start):
             if header.base_offset + header.last_offset_delta >= offset:
                 return position
         return self.size

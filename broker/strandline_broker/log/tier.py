@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.log.checkpoints import encode_single_offset, read_single_offset
+from strandline_broker.log.checkpoints import encode_single_offset
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import TIER_LOG_START
 
@@ -49,20 +49,15 @@ class LogTier:
         self.swept_through = 0
         self.sweep_at_ms = LONG_MAX
 
-    @classmethod
-    def load(cls, disk: Disk, directory: str) -> LogTier | None:
-        """Load the tiering state of a partition, or return None if it is not tiered.
-
-        Raises CorruptCheckpoint, DiskError.
-        """
-        log_start = read_single_offset(disk, f"{directory}/{TIER_LOG_START}")
-        return cls(disk, directory, log_start, is_stored=True) if log_start is not None else None
-
     def store(self, log_start: int) -> None:
         """Write the file durably, unless it already has this log start or a later one. Blocks. Raises DiskError."""
         if log_start > self.stored_start:
             self._disk.write_atomic(self._path, encode_single_offset(log_start))
             self.stored_start = log_start
+
+    def store_again(self) -> None:
+        """Write the file again, because it is damaged or has no checksum. Blocks. Raises DiskError."""
+        self._disk.write_atomic(self._path, encode_single_offset(max(self.stored_start, self.log_start)))
 
     def raise_tiered_through(self, offset: int) -> None:
         """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""

@@ -121,6 +121,20 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
                 raise DiskError(errno.EIO, str(error), self.path) from error
         return found + self._tail[max(start - self._stored, 0) : max(end - self._stored, 0)]
 
+    def unchecked_entries(self) -> list[AbortedTransaction]:
+        """Return all entries for a verification. An entry of an unknown version matches no marker. Raises DiskError."""
+        data = self._files.open(self.path).pread(self._stored * _ENTRY.size, 0) if self._stored else b""
+        rows = _ENTRY.iter_unpack(data.ljust(self._stored * _ENTRY.size, b"\xff"))
+        return [AbortedTransaction(row[1] if row[0] == 0 else -1, *row[2:]) for row in rows] + self._tail
+
+    def replace_first(self, count: int, transactions: Sequence[AbortedTransaction]) -> None:
+        """Replace the first `count` entries. Raises DiskError."""
+        later = self._read(count, len(self))
+        self._has_changed = True
+        # The file is overwritten and not truncated first, because recovery trusts an index that has lost entries.
+        self._cuts += 1
+        self._stored, self._tail = 0, [*transactions, *later]
+
     def _first_from(self, offset: int) -> int:
         """Return the number of the first entry whose marker is at or above an offset."""
         return bisect_left(

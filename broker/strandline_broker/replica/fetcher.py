@@ -29,9 +29,11 @@ import asyncio
 import contextlib
 import logging
 import math
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_producers
@@ -177,11 +179,16 @@ class Fetchers:
                 rng=self._rng,
                 counters=self.counters,
                 bootstrap=self._bootstrap,
+                reports_gaps=partial(self._reports_gaps, leader_id),
             )
             self._tasks[leader_id] = self._loop.create_task(fetcher.run(), name=f"fetch-from-{leader_id}")
             self._tasks[leader_id].add_done_callback(_log_task_failure)
         self._leader_of[key] = leader_id
         fetcher.follow(partition, epoch)
+
+    def _reports_gaps(self, leader_id: int) -> bool:
+        lease = self._view.leases.get(leader_id)
+        return lease is not None and lease.format_version >= FORMAT_5
 
     def unfollow(self, partition: Partition) -> None:
         """Stop replicating `partition`."""
@@ -255,8 +262,11 @@ class LeaderFetcher:
         rng: random.Random,
         counters: FetchCounters | None = None,
         bootstrap: TierBootstrap | None = None,
+        reports_gaps: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`reports_gaps` returns whether the leader's version sends its compaction offsets."""
         self.leader_id = leader_id
+        self._reports_gaps = reports_gaps
         self._counters = counters if counters is not None else FetchCounters()
         self._own = own
         self._connect = connect
@@ -566,7 +576,9 @@ class LeaderFetcher:
                 if len(row.records):
                     if not partition.log.active.size and self._restart_at_first_batch(followed, row):
                         return
-                    partition.append_from_leader(row.records, self._clock.now_ms())
+                    partition.append_from_leader(
+                        row.records, self._clock.now_ms(), knows_gaps=self._reports_gaps()
+                    )
                     if self._limit is not None:
                         now = self._clock.monotonic()
                         self._limit.count_bytes(partition, self._own.broker_id, len(row.records), now)

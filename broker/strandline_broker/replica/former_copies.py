@@ -25,6 +25,7 @@ import orjson
 
 from strandline_broker.cluster.model import MALFORMED, NO_LEADER
 from strandline_broker.cluster.transitions import is_reassigning
+from strandline_broker.log.checksums import verified, with_checksum
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -131,13 +132,13 @@ def encode(epochs: Mapping[_Key, int]) -> bytes:
     topics: dict[str, dict[str, int]] = {}
     for (topic_id, index), epoch in epochs.items():
         topics.setdefault(str(topic_id), {})[str(index)] = epoch
-    return orjson.dumps({"version": VERSION, "topics": topics})
+    return with_checksum(orjson.dumps({"version": VERSION, "topics": topics}))
 
 
 def decode(data: bytes) -> dict[_Key, int]:
     """Return the epochs by partition. Raises ValueError when the file cannot be read."""
     try:
-        saved = orjson.loads(data)
+        saved = orjson.loads(verified(data))
         if saved["version"] != VERSION:
             raise ValueError(f"it has version {saved['version']}, but this broker supports {VERSION}")
         return {

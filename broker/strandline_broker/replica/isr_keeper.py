@@ -41,6 +41,7 @@ from strandline_broker.cluster.transitions import (
     shrink_isr,
     step_down,
 )
+from strandline_broker.log.checksums import verified, with_checksum
 
 if TYPE_CHECKING:
     import random
@@ -366,14 +367,14 @@ def encode_attempts(attempts: Iterable[tuple[TopicIdPartition, PartitionState]])
         {"topicId": str(topic_id), "partition": index, "state": state.to_object()}
         for (topic_id, index), state in attempts
     ]
-    return orjson.dumps({"version": VERSION, "attempts": entries})
+    return with_checksum(orjson.dumps({"version": VERSION, "attempts": entries}))
 
 
 def decode_attempts(data: bytes) -> Mapping[TopicIdPartition, list[PartitionState]]:
     """Return the attempts by partition. Raises ValueError when the file cannot be read."""
     found: dict[TopicIdPartition, list[PartitionState]] = {}
     try:
-        saved = orjson.loads(data)
+        saved = orjson.loads(verified(data))
         if saved["version"] != VERSION:
             raise ValueError(
                 f"{ATTEMPTS_FILE} has version {saved['version']}, but this broker supports {VERSION}"

@@ -58,6 +58,8 @@ class Follower:
 
     __slots__ = (
         "_leader_end_at_last_fetch",
+        "_resends",
+        "_sent_offset",
         "broker_id",
         "caught_up_at",
         "fetched_at",
@@ -81,6 +83,8 @@ class Follower:
         self.caught_up_at = float("-inf")
         self.fetched_at = float("-inf")
         self._leader_end_at_last_fetch = 0
+        # The offset of the last records that the follower was sent, and how often it was sent them again.
+        self._sent_offset, self._resends = _UNKNOWN, 0
         # When the follower was last proposed for the ISR, and the earliest time at which it may rejoin.
         self.offered_at = float("-inf")
         self.rejoin_after = float("-inf")
@@ -97,6 +101,14 @@ class Follower:
         self._leader_end_at_last_fetch = leader_end
         self.log_end = log_end
         self.log_start = log_start
+
+    def keeps_fetching(self, offset: int) -> bool:
+        """Record that records from `offset` on are sent. Return True on the 2nd, 4th, 8th and so on resend of them."""
+        if offset != self._sent_offset:
+            self._sent_offset, self._resends = offset, 0
+            return False
+        self._resends += 1
+        return self._resends > 1 and self._resends.bit_count() == 1
 
     def start_rejoin_backoff(self) -> None:
         """Start the rejoin backoff, because the follower has just joined the ISR."""

@@ -34,6 +34,7 @@ from strandline_broker.cluster.model import CLUSTER_STATE, ReplicaRef, format_pa
 from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import DamageWatcher
 from strandline_broker.log.manager import NewLog
 from strandline_broker.log.names import hidden_log_key
 from strandline_broker.replica.compaction import prepare_adoption
@@ -111,8 +112,7 @@ class ReplicaManager:
         # After a clean stop, the last incarnation's leaderships may be resumed in the same epoch (ADR 0001).
         self._incarnations = {incarnation, resumable_incarnation or incarnation}
         self._own_ref = ReplicaRef(broker_id, generation)
-        self._view = view
-        self._logs = logs
+        self._view, self._logs = view, logs
         self._fetchers = fetchers
         self._clock = clock
         self._flush = flush
@@ -130,6 +130,7 @@ class ReplicaManager:
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called when a led partition has a change for the store. Set it before partitions are opened."""
+        self.damage_watcher = DamageWatcher()
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions each broker replicates from this one, and the replica lists included in that count.
         self._followed_by: Counter[int] = Counter()
@@ -646,9 +647,15 @@ class ReplicaManager:
             self._lost.add(key)
             log.fail(f"ends at {log.end_offset}, below {reported_end}")
         self._partition_of[log] = partition
+        self._watch_damage(log)
         self._open[key] = partition
         self._closed.pop(key, None)
         self._due[key] = None
+
+    def _watch_damage(self, log: Log) -> None:
+        log.watcher = self.damage_watcher
+        if log.damage:
+            log.watcher.damage_changed(log)  # recovery has found it
 
     def _check_late_log(self, topic: TopicView, index: int, log: Log) -> None:
         """Check a log that was opened only after the log generation had been decided.
@@ -899,7 +906,30 @@ class ReplicaManager:
             partition.log.fail(f"ends at {partition.log.end_offset}, below {reported_end}")
             return False
         del self._reported_ends[key]
+        self._watch_damage(partition.log)
         logger.info("%r is back in service, its log ends at %d", partition, partition.log.end_offset)
+        return True
+
+    def step_down_and_truncate(self, partition: Partition, offset: int) -> None:
+        """Give up a leadership and the uncommitted records from `offset` on. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        partition.step_down()
+        self._notify_roles([(UUID(bytes=partition.topic_id), partition.index)])
+        partition.truncate_to(offset)
+
+    async def discard(self, partition: Partition, leave_isr: Callable[[], Awaitable[bool]]) -> bool:
+        """Empty a replica's log if `leave_isr` succeeds, and return whether it did. Raises KafkaError, OSError."""
+        key = (UUID(bytes=partition.topic_id), partition.index)
+        # The lock keeps the replica from following in the new epoch, and from rejoining the ISR, with its old log.
+        async with self._reconciling:
+            if self._open.get(key) is not partition or not await leave_isr():
+                return False
+            self._fetchers.unfollow(partition)
+            if partition.is_leader:
+                partition.step_down()
+            self._due[key] = None
+            self._notify_roles([key])
+            partition.start_over(partition.log_start_offset)
+        await self.reconcile()
         return True
 
     def synced(self, logs: Iterable[Log]) -> None:

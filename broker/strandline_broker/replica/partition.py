@@ -37,6 +37,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.replica import record_count
 from strandline_broker.replica.compaction import adopt_incomplete_log
@@ -615,6 +616,12 @@ class Partition:
             self._wake_deletions()
         return leadership.may_change_isr(follower, self.high_watermark)
 
+    def note_sent(self, broker_id: int, offset: int) -> None:
+        """Record that a follower gets the records from `offset` on. If it keeps needing them, they may be damaged here."""
+        follower = self.leadership.followers.get(broker_id) if self.leadership is not None else None
+        if follower is not None and follower.keeps_fetching(offset):
+            self.log.report_damage(offset)
+
     def advance_high_watermark(self) -> None:
         """Advance the high watermark to the lowest log end of the in-sync replicas.
 
@@ -665,11 +672,15 @@ class Partition:
         assert not self.is_leader, "only followers fetch"
         self.leader_high_watermark = high_watermark
 
-    def append_from_leader(self, records: memoryview, now_ms: int) -> None:
-        """Append the leader's batches unchanged. Raises KafkaError as `Log.append_follower` does."""
+    def append_from_leader(self, records: memoryview, now_ms: int, *, knows_gaps: bool = False) -> None:
+        """Append the leader's batches unchanged. Raises KafkaError as `Log.append_follower` does.
+
+        `knows_gaps` means that the leader reports how far compaction has removed records.
+        """
         assert not self.is_leader, "only followers append replicated batches"
         self.log.now_ms = now_ms
-        self.log.append_follower(records)
+        gaps_below = self.log.compaction.offsets.compacted_below if knows_gaps else LONG_MAX
+        self.log.append_follower(records, self.leader_epoch, gaps_below)
         self.replicated_in += len(records)
 
     def learn_from_leader(self, high_watermark: int, log_start: int) -> None:

@@ -49,14 +49,18 @@ from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Work
 from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
+from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
+from strandline_broker.problems import Kind
 from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
+from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import log_dirs
 from strandline_broker.server.coordinators import Coordinators
-from strandline_broker.server.disk_health import DiskHealthWatch
+from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
+from strandline_broker.server.disk_health import TIMED_TRIAL_FILE, DiskHealthWatch, write_trial
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
@@ -70,6 +74,7 @@ from strandline_broker.server.registration import (
     wait_unless_needed,
 )
 from strandline_broker.server.replication import Replication
+from strandline_broker.server.scrub import VolumeScrub
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, write_incarnation
 from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
@@ -360,6 +365,15 @@ class Broker:
             open_blocking=self.disk_threads.run_parallel,
         )
         self.replicas = self.replication.replicas
+        self.replicas.damage_watcher = self._repairs = Repairs(
+            config.broker_id,
+            replicas=self.replicas,
+            view=self.view,
+            store=self.store,
+            problems=self.problems,
+            connect=self.replication.fetchers.connect,
+            executor=self.disk_threads.verification,
+        )
         self.transaction_watch = TransactionWatch(self.clock, self.config.transaction_max_timeout_ms)
         self.disk_watch = DiskSpace(
             config, self._disk, self.logs, self.clock, self.replicas.high_watermark_of, self.disk_threads.run
@@ -445,7 +459,7 @@ class Broker:
         config = self.config
         self.tasks.keep(self._registration.keeper.run)
         self.tasks.keep(self._retire)
-        self.tasks.keep(self.storage.run)
+        self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
         self.tasks.spawn(self._producer_ids.refill())
         if self.tiering is not None:
@@ -513,6 +527,41 @@ class Broker:
                 self.tiering.store, self.keeper.record, self.problems, self.clock
             )
             self.tasks.every(successor_watch.POLL_INTERVAL_S, watch.poll)
+
+    def _start_disk_checks(self) -> None:
+        self.tasks.keep(self.storage.run)
+        self.tasks.keep(self._watch_deadline)
+        self.tasks.keep(self._repairs.run)
+        self.scrub = VolumeScrub(
+            self.config.log_scrub_interval_ms / 1000,
+            disk=self._disk,
+            volume=self._volume,
+            logs=self.logs,
+            replicas=self.replicas,
+            threads=self.disk_threads,
+            rng=self.rng,
+        )
+        self.tasks.keep(self.scrub.run)
+
+    async def _watch_deadline(self) -> None:
+        deadline = DiskDeadline(
+            awaited=lambda: self.flusher.awaited() + self.file_worker.awaited(),
+            other_jobs=self.disk_threads.unfinished_jobs,
+            write_trial=lambda: self._loop.run_in_executor(
+                self.disk_threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE
+            ),
+            is_slowness_shared=lambda: most_brokers_unwritable(self.view, self.config.broker_id),
+        )
+        await deadline.run(lambda: self._note_deadline(is_stalled=deadline.is_stalled))
+
+    def _note_deadline(self, *, is_stalled: bool) -> None:
+        self.storage.set_stalled(is_stalled)
+        if is_stalled:
+            self.problems.report(Kind.DISK_STALLED, "a write to the volume has missed its deadline")
+            # The cluster state that ends an epoch cannot be saved, and producers would wait for this broker meanwhile.
+            self.replicas.resign_deposed()
+        else:
+            self.problems.clear(Kind.DISK_STALLED)
 
     async def _pace_copying(self) -> None:
         produced = self.server.metrics.durations[ApiKey.PRODUCE].counts
@@ -791,6 +840,7 @@ class CleaningService:
             stable_offset_of=self._stable_offset_of,
             high_watermark_of=replicas.high_watermark_of,
             removal_limit_of=self._removal_limit_of,
+            verify=lambda log, end_offset: verify_range(log, 0, end_offset, self._executor),
         )
         self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
 

@@ -6,6 +6,8 @@ The Lease reports an unwritable disk. The controller then moves leadership away 
 ISRs, as if it were draining. The broker keeps leading the partitions that no other broker can lead. If the disk fails again
 soon after it recovered, the hold time doubles, up to `HOLD_MAX_S`, so that leadership does not flap.
 
+A disk that has stalled (`disk_deadline.py`) is unwritable in the same way, until it meets its deadline again.
+
 A write that fails because too many files are open is not a disk failure. Other brokers have the same limit, so moving
 leadership would not help.
 
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 TRIAL_FILE: Final = "write-trial.tmp"
+TIMED_TRIAL_FILE: Final = "deadline-trial.tmp"
 RESERVE_FILE: Final = "space-reserve"
 RESERVE_BYTES: Final = 1 << 20
 """Space reserved for the small files that are written before a deletion. Without it, a full disk could not be freed."""
@@ -110,6 +113,7 @@ class DiskHealthWatch:
         self._announce = announce
         self._free_space = free_space
         self._not_writable = asyncio.Event()
+        self.is_stalled = False
         self._log = RateLimitedLog(logger, clock.monotonic)
 
     def write_failed(self, error: OSError) -> None:
@@ -124,6 +128,13 @@ class DiskHealthWatch:
             logger.error("the disk is not writable; other brokers will take over where they can: %s", error)
             self._not_writable.set()
 
+    def set_stalled(self, is_stalled: bool) -> None:
+        """Report whether calls to the disk are missing their deadline."""
+        self.is_stalled = is_stalled
+        if is_stalled and self.health.failed(self._clock.monotonic()):
+            logger.error("the disk has stalled; other brokers will take over where they can")
+            self._not_writable.set()
+
     def out_of_space(self, error: OSError) -> None:
         """Report the error of a read or write. Errors that a read can also cause are ignored."""
         if error.errno in _WRITE_ONLY_ERRNOS:
@@ -132,12 +143,19 @@ class DiskHealthWatch:
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            await self._keep_reserve()
-            await self._not_writable.wait()
-            await self._publish(writable=False)
+            # The disk may stall during this write, which must not delay the Lease.
+            reserving = asyncio.ensure_future(self._keep_reserve())
+            try:
+                await self._not_writable.wait()
+                await self._publish(writable=False)
+                await reserving
+            finally:
+                reserving.cancel()
             while not self.health.writable:
                 await self.free_space()
                 await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
+                if self.is_stalled:
+                    continue
                 try:
                     await self._run_blocking(self._try_to_write)
                 except OSError as error:
@@ -195,10 +213,15 @@ class DiskHealthWatch:
         wanted = min(FREE_BYTES, self._disk.total_bytes() // 100)
         if free < wanted:
             raise OSError(errno.ENOSPC, f"{free} bytes are free, but {wanted} are required")
-        file = self._disk.open(TRIAL_FILE, create=True)
-        try:
-            file.append([bytes(_TRIAL_BYTES)])
-            file.datasync()
-        finally:
-            file.close()
-            self._disk.remove(TRIAL_FILE)
+        write_trial(self._disk, TRIAL_FILE)
+
+
+def write_trial(disk: Disk, name: str) -> None:
+    """Write, sync and delete a small file. Blocks. Raises OSError."""
+    file = disk.open(name, create=True)
+    try:
+        file.append([bytes(_TRIAL_BYTES)])
+        file.datasync()
+    finally:
+        file.close()
+        disk.remove(name)

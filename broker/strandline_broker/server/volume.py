@@ -32,6 +32,7 @@ from strandline_broker.cluster.store import NotFound, Unavailable
 from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
+from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.log.names import parse_log_directory
 from strandline_broker.seams.randomness import new_id, new_uuid
 from strandline_tiered.bucket_location import BucketLocation
@@ -64,6 +65,7 @@ class Volume:
         "_appended_bytes",
         "_cluster",
         "_disk",
+        "_renewed",
         "_saved_version",
         "_snapshot_bytes",
         "identity",
@@ -81,6 +83,7 @@ class Volume:
         self._saved_version = -1
         self._snapshot_bytes = self._appended_bytes = 0
         self._cluster = ""
+        self._renewed: Identity | None = None
 
     @classmethod
     async def open(
@@ -132,9 +135,7 @@ class Volume:
         location = _configured_bucket(config)
         if location is not None and location != self.identity.bucket_location:
             self.identity = replace(self.identity, bucket=location.bucket, endpoint_url=location.endpoint_url)
-            # `renew_generation` may have written another generation, which must stay.
-            stored = load(self._disk) or self.identity
-            replace(self.identity, generation=stored.generation).save(self._disk)
+            self.save_again()
 
     def save_view(self, view: ClusterCache) -> Callable[[], None]:
         """Return a job that persists the current cluster state for a start without the store. The job raises DiskError.
@@ -184,7 +185,12 @@ class Volume:
         """Persist a new log generation for the next start. This incarnation keeps the old one. Raises DiskError."""
         renewed = replace(self.identity, generation=new_id(rng))
         renewed.save(self._disk)
+        self._renewed = renewed
         logger.warning("this volume lost acknowledged records: log generation %d", renewed.generation)
+
+    def save_again(self) -> None:
+        """Write `meta.json` from memory, with the generation for the next start. Raises DiskError."""
+        replace(self.identity, generation=(self._renewed or self.identity).generation).save(self._disk)
 
     def mark_clean_stop(self) -> None:
         """Record that this incarnation ended in a clean stop, so that the next one may resume its epochs."""
@@ -195,7 +201,7 @@ class Volume:
             self._disk.write_atomic(STATE_FILE, snapshot.to_bytes())
             self._appended_bytes = 0
         mark = {"incarnation": self.incarnation, "generation": self.identity.generation}
-        self._disk.write_atomic(CLEAN_STOP_FILE, orjson.dumps(mark))
+        self._disk.write_atomic(CLEAN_STOP_FILE, with_checksum(orjson.dumps(mark)))
 
 
 def _configured_bucket(config: BrokerConfig) -> BucketLocation | None:
@@ -247,7 +253,7 @@ def write_incarnation(path: str, incarnation: str) -> None:
 def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
     """Return the incarnation that stopped cleanly, if any, and durably remove the marker before any log is written."""
     try:
-        mark = orjson.loads(disk.read_bytes(CLEAN_STOP_FILE))
+        mark = orjson.loads(verified(disk.read_bytes(CLEAN_STOP_FILE)))
     except FileNotFoundError:
         return None
     except ValueError:
@@ -255,7 +261,7 @@ def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
     disk.remove(CLEAN_STOP_FILE)
     disk.sync_dir("")
     if isinstance(mark, dict) and mark.get("generation") == generation:
-        return str(mark["incarnation"])
+        return str(mark.get("incarnation", "")) or None
     return None
 
 
@@ -340,7 +346,9 @@ class Identity:
 
     def save(self, disk: Disk) -> None:
         """Write `meta.json` durably. Raises DiskError."""
-        disk.write_atomic(META_FILE, json.dumps({"version": VERSION, **asdict(self)}, indent=1).encode())
+        disk.write_atomic(
+            META_FILE, with_checksum(json.dumps({"version": VERSION, **asdict(self)}, indent=1).encode())
+        )
 
     def after_start(
         self, rng: random.Random, *, boot_id: str, clean: bool, lost_synced: bool, replicated: bool
@@ -361,7 +369,7 @@ class Identity:
 def load(disk: Disk) -> Identity | None:
     """Return the identity in `meta.json`, or None if the file is missing. Raises IdentityError if it is invalid."""
     try:
-        data = json.loads(disk.read_bytes(META_FILE))
+        data = json.loads(verified(disk.read_bytes(META_FILE)))
         if data["version"] != VERSION:
             raise IdentityError(
                 f"{META_FILE} has version {data['version']}, but this broker supports {VERSION}"

@@ -84,6 +84,12 @@ class Inode:
             _apply(self.data, offset, data)
             self.pending.append((offset, data))
 
+    def flip(self, position: int, mask: int = 1) -> None:
+        """Flip the bits of `mask` in one byte, as a faulty medium does."""
+        self.data[position] ^= mask
+        if position < len(self.durable):
+            self.durable[position] ^= mask
+
     def truncate(self, length: int) -> None:
         """Truncate the file, or extend it with zeros."""
         if length != len(self.data):

@@ -15,6 +15,7 @@ from tests.harness.log.cleaner_support import Held, clean, contents, keyed, prep
 from tests.harness.log.support import NOW_MS, append, read_all
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
+from strandline_broker.log.checksums import verified
 from strandline_broker.log.cleaner import Cleaning, CleaningResult
 from strandline_broker.log.cleaner_worker import CleaningAborted
 from strandline_broker.log.config import LogConfig
@@ -317,7 +318,7 @@ class TestCheckpoint:
         logs, log = managed(disk)
         fill(log)
         logs.note_cleaned(KEY, log, 36, log.sync_round)
-        assert disk.read_bytes("cleaner-offset-checkpoint") == b"0\n1\nt 0 36\n"
+        assert verified(disk.read_bytes("cleaner-offset-checkpoint")) == b"0\n1\nt 0 36\n"
         assert logs.close()
         assert managed(disk)[0].cleaned == {KEY: 36}
 

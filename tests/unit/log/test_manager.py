@@ -21,6 +21,7 @@ from strandline_broker.log.checkpoints import (
     encode_partition_metadata,
     read_offsets,
 )
+from strandline_broker.log.checksums import verified
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS, Flusher
@@ -143,7 +144,8 @@ class TestManager:
         assert again.high_watermark("a-b.c", 2) == 2
         assert again.topic_id("a-b.c", 0) == T1
         assert (
-            disk.read_bytes("recovery-point-offset-checkpoint") == b"0\n3\na-b.c 0 1\na-b.c 1 2\na-b.c 2 3\n"
+            verified(disk.read_bytes("recovery-point-offset-checkpoint"))
+            == b"0\n3\na-b.c 0 1\na-b.c 1 2\na-b.c 2 3\n"
         )
 
     def test_logs_may_be_closed_in_shares(self, disk: FailingDisk) -> None:

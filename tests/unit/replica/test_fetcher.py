@@ -187,10 +187,10 @@ def test_a_bug_ends_neither_the_copying_nor_that_of_other_partitions(
         bench.follow(3)
         append, calls = Partition.append_from_leader, itertools.count()
 
-        def fail_first(*arguments: Any) -> None:
+        def fail_first(*arguments: Any, **keywords: Any) -> None:
             if next(calls) == 0:
                 raise RuntimeError("a bug")
-            append(*arguments)
+            append(*arguments, **keywords)
 
         monkeypatch.setattr(Partition, "append_from_leader", fail_first)
         await bench.leader.asked(1)

@@ -368,7 +368,7 @@ class FetchHandler:
             aborted: list[tuple[int, int]] | None = [] if committed else None
             try:
                 if partition is None:
-                    raise self._replicas.absence_error(target.key, target.index)
+                    partition = self._hidden_partition(connection, target)
                 other = self._check(partition, target, request.rack_id, version)
                 if other >= 0:
                     must_respond = True
@@ -404,6 +404,15 @@ class FetchHandler:
                 (target.index, 0, high_watermark, end, start_offset, aborted, NO_REPLICA, records)
             )
         return topics, byte_count, must_respond
+
+    def _hidden_partition(self, connection: Connection, target: FetchTarget) -> Partition:
+        """Return a hidden partition, which only a broker may read, to repair its copy. Raises KafkaError for others."""
+        partition = (
+            self._replicas.find_for_broker(target.key, target.index) if connection.listener.internal else None
+        )
+        if partition is None:
+            raise self._replicas.absence_error(target.key, target.index)
+        return partition
 
     def _error_row(self, target: FetchTarget, error: KafkaError, partition: Partition | None) -> Row:
         """Record a failure and return its row. OFFSET_OUT_OF_RANGE reports the first readable offset, for resets."""

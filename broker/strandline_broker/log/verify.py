@@ -1,0 +1,275 @@
+"""Verifies the segments of an open log: their batches, and their indexes against those batches (design section 6.7).
+
+The event loop captures what the log knows about a segment, a thread reads the file, and the event loop applies the
+result unless the segment has changed meanwhile. A wrong index is rebuilt at once. Damaged batches are recorded in
+`Segment.damage` and reported to `Log.watcher`, because their repair needs another copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import DecodeError, KafkaError
+from strandline_broker.log.damage import DamagedRange, Expected, scan_segment
+from strandline_broker.log.epochs import LeaderEpochs
+from strandline_broker.log.segment import NO_TIMESTAMP, IndexEntry, OffsetIndex, TimeIndex
+from strandline_broker.log.transactions import AbortedTransaction
+from strandline_broker.wire.batch import TRANSACTIONAL_FLAG, iter_records, read_end_txn_marker
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from concurrent.futures import Executor
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.segment import Segment
+    from strandline_broker.seams.disk import File
+    from strandline_broker.wire.batch import BatchHeader
+
+SLICE_BYTES: Final = 4 << 20
+"""One job of a thread reads this much, so that a verification can be paced and cancelled."""
+MAX_RANGES: Final = 64
+"""Damaged ranges that are recorded for one segment. The last one extends over all further damage."""
+_MAX_MARKERS: Final = 100_000
+_NO_ENTRY: Final = (-1, -1)
+
+
+@dataclass(slots=True)
+class SeenTransactions:
+    """The transactions of the segments that were verified so far, by producer id."""
+
+    first_offsets: dict[int, int] = field(default_factory=dict)
+    """The first batch with records of each open transaction, oldest first."""
+    markers: dict[int, int] = field(default_factory=dict)
+    """The offset of each producer's last marker."""
+    is_complete: bool = False
+    """Whether all earlier batches on the volume were read. Only then can a transaction index be rebuilt."""
+
+
+async def verify_segment(log: Log, segment: Segment, executor: Executor) -> bool:
+    """Verify a segment and the index entries of its aborted transactions. Return whether it is intact. Raises OSError.
+
+    The result is also False if the log has changed meanwhile.
+    """
+    start_offset, end_offset = segment.base_offset, segment.next_offset
+    if await verify_range(log, start_offset, end_offset, executor):
+        return segment in log.segments
+    # A wrong transaction index is rebuilt only in a pass from the first segment.
+    may_rebuild = not segment.damage and log.segment_of(start_offset) > 0
+    return may_rebuild and await verify_range(log, 0, end_offset, executor) and segment in log.segments
+
+
+async def verify_range(log: Log, start_offset: int, end_offset: int, executor: Executor) -> bool:
+    """Like `verify_segment`, for all segments that overlap `[start_offset, end_offset)`."""
+    first = log.segment_of(start_offset)
+    seen = SeenTransactions(is_complete=first == 0)
+    try:
+        markers = [entry.last_offset for entry in log.aborted_transactions(start_offset, end_offset)]
+    except KafkaError:
+        markers = [log.end_offset]  # an index cannot be decoded
+    last_needed = max([end_offset - 1, *markers])
+    for segment in log.segments[first:]:
+        # The abort entry of a transaction is in the segment of its marker.
+        has_open = min(seen.first_offsets.values(), default=end_offset) < end_offset
+        if segment.base_offset > last_needed and not has_open:
+            break
+        if not await check_segment(log, segment, executor, seen):
+            return False
+    return True
+
+
+async def check_segment(
+    log: Log,
+    segment: Segment,
+    executor: Executor,
+    seen: SeenTransactions,
+    pace: Callable[[int], Awaitable[None]] | None = None,
+) -> bool:
+    """Verify one segment, and return whether it is intact and unchanged. `pace` is called with the bytes read.
+
+    `seen` describes the preceding segments, if any were verified, and is updated. Raises OSError.
+    """
+    if log.failed or segment not in log.segments:
+        return False
+    version = (log.sync_round, segment.patch_count)
+
+    def is_unchanged() -> bool:
+        return not log.failed and segment in log.segments and version == (log.sync_round, segment.patch_count)
+
+    check = SegmentCheck(log, segment, seen)
+    try:
+        while check.position < check.size and is_unchanged():
+            before = check.position
+            await asyncio.get_running_loop().run_in_executor(executor, check.read_slice)
+            if pace is not None:
+                await pace(check.position - before)
+    except OSError:
+        if is_unchanged():
+            raise
+    if not is_unchanged():
+        return False
+    check.finish()
+    was_damaged, segment.damage = bool(segment.damage), tuple(check.damage)
+    if check.damage:
+        # The transactions in the damaged batches are unknown.
+        seen.first_offsets.clear()
+        seen.markers.clear()
+        seen.is_complete = seen.is_complete and check.damage[-1].end_offset <= log.start_offset
+    if check.damage or was_damaged:
+        log.watcher.damage_changed(log)
+    if check.damage:
+        return check.damage[-1].end_offset <= log.start_offset
+    return _repair_indexes(log, segment, check, may_rebuild_aborted=seen.is_complete)
+
+
+def _repair_indexes(log: Log, segment: Segment, check: SegmentCheck, *, may_rebuild_aborted: bool) -> bool:
+    """Rebuild the indexes that are wrong, and return whether all are correct now."""
+    if not check.has_valid_indexes:
+        if segment.size == check.size:
+            is_sealed = segment is not log.active
+            times = [*check.time_entries, check.largest] if is_sealed else check.time_entries
+            segment.replace_indexes(check.offset_entries, times, check.largest)
+        else:
+            segment.rebuild_indexes()
+        log.sync_indexes(segment)
+        log.watcher.repaired(log, f"the offset index and time index of segment {segment.base_offset}")
+    if check.aborted != check.indexed_aborted:
+        if not may_rebuild_aborted:
+            return False
+        segment.index_for_transactions().replace_first(len(check.indexed_aborted), check.aborted)
+        log.flush_transactions()
+        log.watcher.repaired(log, f"the transaction index of segment {segment.base_offset}")
+    return True
+
+
+class SegmentCheck:
+    """One pass over a segment. Create it on the event loop, run `read_slice` in a thread, and then call `finish`."""
+
+    def __init__(self, log: Log, segment: Segment, seen: SeenTransactions) -> None:
+        """Capture the segment and its indexes. Raises OSError."""
+        self.size, self.position = segment.size, 0
+        self._file: File = segment.file
+        self._base_offset = self._next_offset = segment.base_offset
+        self._end_offset, self._log_start = segment.next_offset, log.start_offset
+        self._is_sealed = segment is not log.active
+        self._interval_bytes = log.config.index_interval_bytes
+        self._seen = seen
+        gaps_below = self._gaps_below = log.gaps_below
+        expected = Expected(
+            segment.next_offset, lambda _, header: header.base_offset <= gaps_below, _epoch_finder(log)
+        )
+        self._batches = scan_segment(self._file, 0, self.size, segment.base_offset, expected)
+        self._offsets = OffsetIndex.entry_format.iter_unpack(segment.offset_index.to_bytes())
+        self._times = TimeIndex.entry_format.iter_unpack(segment.time_index.to_bytes())
+        self._offset_entry, self._time_entry = next(self._offsets, _NO_ENTRY), next(self._times, _NO_ENTRY)
+        self._indexed_timestamp = NO_TIMESTAMP
+        self._indexed_position = 0
+        index = segment.transactions
+        self.indexed_aborted = index.unchecked_entries() if index is not None else []
+        self._aborted_by_marker = {entry.last_offset: entry for entry in self.indexed_aborted}
+        # The results. The entries are those of rebuilt indexes, with offsets relative to the base offset.
+        self.damage: list[DamagedRange] = []
+        self.has_valid_indexes = True
+        self.offset_entries: list[IndexEntry] = []
+        self.time_entries: list[IndexEntry] = []
+        self.largest: IndexEntry = (NO_TIMESTAMP, 0)
+        self.aborted: list[AbortedTransaction] = []
+
+    def read_slice(self) -> None:
+        """Verify the next `SLICE_BYTES`. Blocks. Raises OSError."""
+        limit, base_offset = self.position + SLICE_BYTES, self._base_offset
+        for found in self._batches:
+            if isinstance(found, DamagedRange):
+                self._note_damage(found)
+                continue
+            position, header = found
+            relative = header.base_offset + header.last_offset_delta - base_offset
+            self._next_offset = base_offset + relative + 1
+            if header.max_timestamp > self.largest[0]:
+                self.largest = (header.max_timestamp, relative)
+            if position == self._offset_entry[1]:
+                self.has_valid_indexes &= relative == self._offset_entry[0]
+                self._offset_entry = next(self._offsets, _NO_ENTRY)
+            if relative == self._time_entry[1]:
+                self._indexed_timestamp = self._time_entry[0]
+                self.has_valid_indexes &= self._time_entry == self.largest
+                self._time_entry = next(self._times, _NO_ENTRY)
+            if position - self._indexed_position > self._interval_bytes:
+                self._indexed_position = position
+                self.offset_entries.append((relative, position))
+                self.time_entries.append(self.largest)
+            if header.attributes & TRANSACTIONAL_FLAG:
+                self._note_transactional(position, header)
+            if position >= limit:
+                self.position = position
+                return
+        self.position = self.size
+
+    def finish(self) -> None:
+        """Check what only the end of the segment shows."""
+        if self._is_sealed and self._next_offset < self._end_offset > self._gaps_below:
+            missing = DamagedRange(
+                self.size, self.size, self._next_offset, self._end_offset, "the file ends early"
+            )
+            self._note_damage(missing)
+        # An entry that matched no batch blocks all later ones.
+        self.has_valid_indexes &= self._offset_entry is _NO_ENTRY and self._time_entry is _NO_ENTRY
+        if self._is_sealed:
+            self.has_valid_indexes &= self._indexed_timestamp == self.largest[0]
+
+    def _note_damage(self, found: DamagedRange) -> None:
+        self._next_offset = found.end_offset
+        if len(self.damage) == MAX_RANGES:
+            found = self.damage.pop()._replace(end=found.end, end_offset=found.end_offset)
+        self.damage.append(found)
+
+    def _note_transactional(self, position: int, header: BatchHeader) -> None:
+        seen, producer_id, offset = self._seen, header.producer_id, header.base_offset
+        if not header.is_control:
+            if header.record_count:
+                seen.first_offsets.setdefault(producer_id, offset)
+            return
+        first_offset = seen.first_offsets.pop(producer_id, offset)
+        previous_marker = seen.markers.pop(producer_id, -1)
+        if len(seen.markers) >= _MAX_MARKERS:
+            seen.markers.clear()  # only makes the check of first offsets less strict
+        seen.markers[producer_id] = offset
+        if _is_commit(self._file.pread(header.size, position)):
+            return
+        stable_offset = next(iter(seen.first_offsets.values()), offset + 1)
+        entry = self._aborted_by_marker.get(offset)
+        # The transaction may have begun in records that were deleted, compacted or not read, so the limits are loose.
+        if (
+            entry is not None
+            and entry.producer_id == producer_id
+            and previous_marker < entry.first_offset <= max(first_offset, self._log_start)
+            and entry.last_stable_offset <= max(stable_offset, self._log_start)
+        ):
+            self.aborted.append(entry)
+        elif first_offset < offset and (entry is not None or offset >= self._log_start):
+            self.aborted.append(AbortedTransaction(producer_id, first_offset, offset, stable_offset))
+
+
+def _is_commit(batch: bytes) -> bool:
+    try:
+        record = next(iter_records(batch), None)
+        marker = read_end_txn_marker(record) if record is not None else None
+    except DecodeError:
+        return False
+    return marker is not None and marker[0]
+
+
+def _epoch_finder(log: Log) -> Callable[[int], int]:
+    """Return `epoch_of` for a copy of the log's epochs. The result is cached, because batches come in order."""
+    epochs = LeaderEpochs(log.epochs.entries)
+    low = high = epoch = -1
+
+    def epoch_of(offset: int) -> int:
+        nonlocal low, high, epoch
+        if not low <= offset < high:
+            low, epoch = offset, epochs.epoch_of(offset)
+            high = epochs.end_offset(epoch, 1 << 63)[1]
+        return epoch
+
+    return epoch_of

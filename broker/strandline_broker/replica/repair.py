@@ -1,0 +1,353 @@
+"""Repairs the damaged ranges of this broker's replicas, and reports what it cannot repair (design section 6.7).
+
+    suspected ──verified──▶ damaged ──repaired, truncated or deleted──▶ intact
+                               └──the leader finds no good copy──▶ reported as lost, and still retried
+
+The first of these steps that applies is taken:
+
+| situation | repair |
+|---|---|
+| only fields outside a batch's checksum are damaged | they are restored from the neighbouring batches and the epochs |
+| another replica or the bucket has the same batches | they are fetched, verified and written over the damaged bytes |
+| the leader's batch was never committed | the leader steps down and truncates its log |
+| the good copy has another size | the replica leaves the ISR and copies the log again |
+
+The first two never shorten a log, so replicas that are damaged in different places repair each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_broker.cluster.model import PARTITION_SET
+from strandline_broker.cluster.patches import patch_partitions
+from strandline_broker.cluster.store import StoreError
+from strandline_broker.cluster.transitions import depose, renew_epoch, with_isr
+from strandline_broker.errors import KafkaError
+from strandline_broker.log.damage import MAX_BATCH_BYTES
+from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.verify import verify_range, verify_segment
+from strandline_broker.problems import Kind, Tier
+from strandline_broker.replica.good_copies import (
+    Missing,
+    Source,
+    fitted,
+    has_whole_log,
+    read_replacement,
+    restored_header,
+)
+from strandline_broker.replica.isr_keeper import WRITE_TIMEOUT_S
+from strandline_broker.wire.batch import iter_batches
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from concurrent.futures import Executor
+
+    from strandline_broker.cluster.model import PartitionSet, PartitionState
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.log.damage import DamagedRange
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.segment import Segment
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.problems import PartitionId, Problems
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+
+logger = logging.getLogger(__name__)
+
+RETRY_FIRST_S: Final = 0.5
+RETRY_MAX_S: Final = 30.0
+ATTEMPTS_UNTIL_LOST: Final = 4
+"""A loss is reported after this many attempts in a row, because the other replicas may be repairing their copies."""
+RECHECK_S: Final = 10.0
+"""A segment is verified on suspicion at most once in this time."""
+_MAX_SUSPECTED: Final = 1000
+
+
+@dataclass(slots=True)
+class _Attempts:
+    """The failed attempts to repair one log."""
+
+    retry_at: float = 0.0
+    delay_s: float = RETRY_FIRST_S
+    without_copy: dict[DamagedRange, int] = field(default_factory=dict)
+    """The number of consecutive attempts in which no source had a good copy."""
+    partition_id: PartitionId | None = None
+    """The partition for which a problem was reported."""
+
+
+class Repairs(DamageWatcher):
+    """The task that repairs the logs of one broker, one at a time. `executor` reads the files."""
+
+    def __init__(
+        self,
+        broker_id: int,
+        *,
+        replicas: ReplicaManager,
+        view: ClusterView,
+        store: ClusterStore,
+        problems: Problems,
+        connect: Callable[[int], Awaitable[PeerConnection]],
+        executor: Executor,
+    ) -> None:
+        self._broker_id = broker_id
+        self._replicas = replicas
+        self._view = view
+        self._store = store
+        self._problems = problems
+        self._connect = connect
+        self._executor = executor
+        self._loop = asyncio.get_running_loop()
+        self._wake = asyncio.Event()
+        # Segments by their log and base offset, with the earliest time of their next verification.
+        self._suspected: dict[tuple[Log, int], float] = {}
+        self._verified_at: dict[tuple[Log, int], float] = {}
+        self._damaged: dict[Log, _Attempts] = {}
+
+    def damage_suspected(self, log: Log, offset: int) -> None:
+        """See `DamageWatcher`."""
+        key = (log, log.segments[log.segment_of(offset)].base_offset)
+        if key not in self._suspected and len(self._suspected) < _MAX_SUSPECTED:
+            self._suspected[key] = self._verified_at.get(key, -RECHECK_S) + RECHECK_S
+            self._wake.set()
+
+    def damage_changed(self, log: Log) -> None:
+        """See `DamageWatcher`."""
+        self._damaged.setdefault(log, _Attempts())
+        self._wake.set()
+
+    def repaired(self, log: Log, what: str) -> None:
+        """See `DamageWatcher`."""
+        logger.warning("%s: repaired %s", log.directory, what)
+        if (partition := self._replicas.partition_of(log)) is not None:
+            self._problems.record_repair(
+                _id_of(partition), Tier.VOLUME, f"{what} on broker {self._broker_id}"
+            )
+
+    async def run(self) -> None:
+        """Verify suspected segments and repair damaged logs until cancelled."""
+        while True:
+            self._wake.clear()
+            now = self._loop.time()
+            self._verified_at = {key: at for key, at in self._verified_at.items() if now < at + RECHECK_S}
+            for key in [key for key, due_at in self._suspected.items() if due_at <= now]:
+                del self._suspected[key]
+                await self._verify(*key)
+                self._verified_at[key] = self._loop.time()
+            for log, attempts in list(self._damaged.items()):
+                if attempts.retry_at <= self._loop.time():
+                    attempts.retry_at = self._loop.time() + attempts.delay_s
+                    attempts.delay_s = min(2 * attempts.delay_s, RETRY_MAX_S)
+                    await self._repair_log(log, attempts)
+            due = [*self._suspected.values(), *(attempts.retry_at for attempts in self._damaged.values())]
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(min(due) + 0.001 if due else None):
+                    await self._wake.wait()
+
+    async def _verify(self, log: Log, offset: int) -> None:
+        if not log.failed:
+            try:
+                await verify_segment(log, log.segments[log.segment_of(offset)], self._executor)
+            except OSError as error:
+                logger.error("%s: cannot verify the segment of offset %d: %s", log.directory, offset, error)
+
+    async def _repair_log(self, log: Log, attempts: _Attempts) -> None:
+        partition = self._replicas.partition_of(log)
+        if partition is not None and not log.failed:
+            sources = self._sources(partition)
+            try:
+                for segment, damaged in log.damage:
+                    if _is_current(log, segment, damaged):
+                        await self._repair_range(partition, segment, damaged, sources, attempts)
+            except (OSError, KafkaError) as error:
+                logger.error("%r: the repair failed and will be retried: %s", partition, error)
+            finally:
+                for source in sources:
+                    source.close()
+        if partition is not None and log.damage:
+            self._report(partition, attempts)
+            return
+        del self._damaged[log]
+        if attempts.partition_id is not None:
+            self._problems.clear(Kind.REPLICA_DAMAGED, attempts.partition_id)
+
+    def _sources(self, partition: Partition) -> list[Source]:
+        """Return the other replicas, in-sync ones first. A follower reaches the bucket through its leader."""
+        found = self._state_of(partition)
+        state = found[1] if found is not None else None
+        others = (
+            sorted(state.replicas, key=lambda other: other not in state.isr_ids) if state is not None else []
+        )
+        if partition.is_leader and partition.tier is not None:
+            others.append(-1)
+        return [Source(partition, other, self._connect) for other in others if other != self._broker_id]
+
+    def _state_of(self, partition: Partition) -> tuple[PartitionSet, PartitionState] | None:
+        topic = self._view.visible_or_hidden(UUID(bytes=partition.topic_id))
+        slice_ = topic.partition_set(partition.index) if topic is not None else None
+        return (slice_, slice_.partition(partition.index)) if slice_ is not None else None
+
+    async def _repair_range(
+        self,
+        partition: Partition,
+        segment: Segment,
+        damaged: DamagedRange,
+        sources: list[Source],
+        attempts: _Attempts,
+    ) -> None:
+        """Take the first step of the module's table that applies. Raises OSError, KafkaError."""
+        log, size = partition.log, damaged.end - damaged.start
+        failures = attempts.without_copy.pop(damaged, 0)
+        if not 0 < size <= MAX_BATCH_BYTES:
+            await self._copy_again(partition, damaged, sources)
+            return
+        data = await self._loop.run_in_executor(self._executor, segment.file.pread, size, damaged.start)
+        if (batch := restored_header(log, damaged, data)) is not None:
+            await self._patch(log, segment, damaged, batch, "its own records")
+            return
+        found = await read_replacement(damaged, sources)
+        # If compaction has changed the first source's copy, another source may still match.
+        for first in range(1, len(sources) + 1):
+            if isinstance(found, Missing):
+                break
+            if (batches := fitted(found.batches, data)) is not None:
+                await self._patch(log, segment, damaged, batches, found.sources)
+                return
+            if first == len(sources):
+                await self._copy_again(partition, damaged, sources)
+                return
+            found = await read_replacement(damaged, sources[first:] + sources[:first])
+        if _is_current(log, segment, damaged) and _is_uncommitted(partition, damaged):
+            self._drop_uncommitted(partition, damaged)
+        elif found is Missing.NO_COPY and partition.is_leader:
+            attempts.without_copy[damaged] = failures + 1
+            if failures + 1 == ATTEMPTS_UNTIL_LOST:
+                logger.error("%r: %s are damaged, and no good copy exists", partition, damaged.records)
+                self._problems.record_loss(_id_of(partition), Tier.VOLUME, damaged.records)
+
+    async def _patch(
+        self, log: Log, segment: Segment, damaged: DamagedRange, batches: bytes, source: str
+    ) -> None:
+        if not _is_current(log, segment, damaged):
+            return
+        segment.patch(damaged, batches)
+        await log.wait_for_changes()
+        self.repaired(log, f"{damaged.records} from {source}")
+        # A replay may have skipped the range or read its damaged header, and the indexes may lack its batches.
+        has_producers = any(header.producer_id >= 0 for _, header in iter_batches(batches))
+        if has_producers and damaged.end_offset > log.replayed_from and not log.staged:
+            log.replay_producers(damaged.first_offset)
+        await verify_range(
+            log, 0 if has_producers else segment.base_offset, segment.next_offset, self._executor
+        )
+
+    def _drop_uncommitted(self, partition: Partition, damaged: DamagedRange) -> None:
+        """Step down and truncate, as after a failed sync. Producers with `acks=all` send the records again."""
+        logger.error(
+            "%r: %s were damaged before they were committed; stepping down", partition, damaged.records
+        )
+        self._replicas.step_down_and_truncate(partition, damaged.first_offset)
+        self.repaired(partition.log, f"uncommitted {damaged.records} by a truncation")
+
+    async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
+        """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""
+        log = partition.log
+        for source in sources:
+            if self._without_own_replica(partition, source.broker_id) is None:
+                continue
+            end_offset = max(partition.high_watermark, damaged.end_offset)
+            if await has_whole_log(source, log.start_offset, end_offset):
+                if await self._replicas.discard(
+                    partition, partial(self._leave_isr, partition, source.broker_id)
+                ):
+                    self.repaired(log, f"{damaged.records} by copying the partition again")
+                return
+
+    def _without_own_replica(
+        self, partition: Partition, source_id: int
+    ) -> tuple[PartitionSet, PartitionState] | None:
+        """Return the state in which this replica is not eligible, or None if it must keep its log for now.
+
+        A follower waits for a full ISR, so that one replica is copied at a time. The new epoch fences the fetches that
+        still report the old log.
+        """
+        found = self._state_of(partition)
+        if found is None:
+            return None
+        slice_, state = found
+        is_leader, is_member = state.leader == self._broker_id, self._broker_id in state.isr_ids
+        is_next = is_leader or not is_member or len(state.isr) == len(state.replicas)
+        if source_id not in state.isr_ids or state.leader < 0 or not is_next:
+            return None
+        own = [ref for ref in (*state.isr, *state.elr) if ref.broker_id == self._broker_id]
+        others = [ref for ref in state.isr if ref not in own]
+        new = with_isr(state, others, min_isr=slice_.min_insync_replicas, lost=own)
+        if is_leader:
+            new = depose(new)
+        else:
+            new = renew_epoch(
+                new, broker_id=new.leader, leader_epoch=new.leader_epoch, above=0, recovering=False
+            )
+        return slice_, replace(new, partition_epoch=state.partition_epoch + 1)
+
+    async def _leave_isr(self, partition: Partition, source_id: int) -> bool:
+        """Return whether the store has confirmed that this replica is in neither the ISR nor the ELR."""
+        change = self._without_own_replica(partition, source_id)
+        if change is None:
+            return False
+        slice_, state = change
+        patch = patch_partitions(slice_, {partition.index: state})
+        try:
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
+                await self._store.patch_if(
+                    PARTITION_SET, slice_.name, uid=slice_.uid, tests=patch.tests, operations=patch.operations
+                )
+        except (StoreError, TimeoutError) as error:
+            logger.warning("%r: cannot leave the ISR for a repair: %r", partition, error)
+            return False
+        return True
+
+    def _report(self, partition: Partition, attempts: _Attempts) -> None:
+        ranges = [damaged for _, damaged in partition.log.damage]
+        attempts.without_copy = {key: count for key, count in attempts.without_copy.items() if key in ranges}
+        lost = [damaged for damaged, count in attempts.without_copy.items() if count >= ATTEMPTS_UNTIL_LOST]
+        first = (lost or ranges)[0]
+        cause, next_step = f"{first.records} are damaged ({first.reason})", ""
+        if lost:
+            cause += ", and no good copy exists"
+            next_step = (
+                f"Move consumers to offset {first.end_offset}. Uploads, compaction and new replicas wait until the "
+                "records below that offset are deleted with kafka-delete-records"
+            )
+        if attempts.partition_id is None:
+            logger.error("%r: %s", partition, cause)
+        attempts.partition_id = _id_of(partition)
+        self._problems.report(Kind.REPLICA_DAMAGED, cause, attempts.partition_id, next_step=next_step)
+
+
+def _id_of(partition: Partition) -> PartitionId:
+    return UUID(bytes=partition.topic_id), partition.index
+
+
+def _is_current(log: Log, segment: Segment, damaged: DamagedRange) -> bool:
+    """Return whether the range is still damaged and part of the log, which may have changed during a wait."""
+    return not log.failed and damaged in segment.damage and segment in log.segments
+
+
+def _is_uncommitted(partition: Partition, damaged: DamagedRange) -> bool:
+    """Return whether a leader knows that the range was never committed, because an in-sync follower lacks it."""
+    leadership = partition.leadership
+    if leadership is None or damaged.first_offset < partition.high_watermark:
+        return False
+    return any(
+        follower.log_end <= damaged.first_offset
+        and (follower.broker_id, follower.generation) in leadership.state.isr
+        for follower in leadership.followers.values()
+    )

@@ -1,0 +1,368 @@
+"""Flipped bits on the volumes of three brokers are repaired from a good copy, or else reported as a loss."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from uuid import UUID
+
+import pytest
+from tests.harness.damage import damage_reports, files, flip_in, losses, repairs, segment_with
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.log.support import make_batch
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row
+from tests.harness.tiered_trio import read_all, texts, tier, write
+from tests.harness.trio import TOPIC, states, trio
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.log.checksums import is_intact
+from strandline_broker.problems import Tier
+from strandline_broker.replica import former_copies
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch
+
+CONFIG = {"internal.segment.bytes": "4000", "index.interval.bytes": "500", "retention.ms": "-1"}
+RECORDS = 30
+
+
+def record(number):
+    return texts(number, number + 1)[0][:14]
+
+
+async def filled(three, replicas=3, **config):
+    await three.made.create_topic(TOPIC, replicas=replicas, config=CONFIG | config)
+    leader = await three.in_sync(replicas)
+    await write(three, 0, RECORDS)
+    await asyncio.sleep(0.1)  # followers learn the high watermark
+    return leader
+
+
+async def scrub(three):
+    """Scrub all volumes, and wait for the repairs."""
+    for broker in three.brokers.values():
+        await broker.scrub.scrub()
+    await until(lambda: not any(log.damage for broker in three.brokers.values() for log in broker.logs))
+    await asyncio.sleep(0.1)
+
+
+async def assert_all_read_back(three):
+    for broker_id in states(three)[0].replicas:
+        assert await read_all(three, three.brokers[broker_id]) == texts(0, RECORDS)
+        assert not damage_reports(three.brokers[broker_id])
+    assert not losses(three)
+
+
+# -- every kind of file ------------------------------------------------------------------------------------------------
+
+KINDS = {
+    "meta.json",
+    "cluster-state.json",
+    "isr-attempts.json",
+    "given-up.json",
+    "producer-id-reserve.json",
+    "recovery-point-offset-checkpoint",
+    "log-start-offset-checkpoint",
+    "replication-offset-checkpoint",
+    "cleaner-offset-checkpoint",
+    ".log",
+    ".index",
+    ".timeindex",
+    ".txnindex",
+    ".snapshot",
+    "leader-epoch-checkpoint",
+    "partition.metadata",
+    "log-start-offset",
+    "tier-log-start",
+    "append-times",
+    "compaction-history",
+}
+AFTER_CLEAN_STOP = {"clean-stop.json", ".kafka_cleanshutdown"}
+WITH_OWN_CHECKSUM = {"cluster-state.json", "append-times", ".snapshot"}
+"""These files are dropped if they are damaged, because their content can be derived again."""
+LOG_START = 3
+
+
+def kind_of(path):
+    return re.sub(r"^\d{20}", "", path.rpartition("/")[2])
+
+
+async def with_every_kind_of_file(three):
+    """Write a tiered topic with an aborted transaction and deleted records. Return all files of broker 0."""
+    await filled(three)
+    partition = three.leader().replicas.find(TOPIC, 0)
+    log, epoch, now_ms = partition.log, partition.leader_epoch, three.made.machines.clock.now_ms()
+    aborted = make_batch(producer=(7, 0, 0), transactional=True)
+    log.stage(memoryview(aborted), epoch, now_ms, None, partition.verify(7, 0, 0))
+    log.stage_marker(
+        epoch,
+        now_ms,
+        producer_id=7,
+        producer_epoch=0,
+        coordinator_epoch=0,
+        committed=False,
+        transaction_version=1,
+    )
+    log.commit()
+    await write(three, RECORDS + 2, RECORDS + 20)
+    await partition.delete_records(LOG_START)
+    await three.stop(0)
+    disk = three.made.disk(0)
+    disk.write_atomic("given-up.json", former_copies.encode({(UUID(int=1), 0): 4}))
+    broker = await three.start(0)
+    await three.in_sync(3)
+    own = three.partition(0).log
+    own.compaction.reset(LOG_START)
+    broker.logs.note_cleaned((TOPIC, 0), own, LOG_START, own.sync_round)
+    await broker.disk_threads.run(
+        lambda: broker.replication.keeper._persist(broker.replication.keeper._on_disk)
+    )
+    await asyncio.sleep(6)  # the checkpoints
+
+
+async def visible_state(three, broker_id):
+    """Return what consumers can learn from one replica."""
+    partition = three.partition(broker_id)
+    await until(lambda: partition.high_watermark == RECORDS + 20)
+    log = partition.log
+    return (
+        await read_all(three, three.brokers[broker_id], LOG_START),
+        [(entry.producer_id, entry.first_offset) for entry in log.aborted_transactions(RECORDS, RECORDS + 1)],
+        [
+            await log.offset_for_timestamp(1_700_000_000_000 + number, log.end_offset)
+            for number in range(RECORDS)
+        ],
+        (partition.log_start_offset, log.start_offset, log.epochs.entries[0], log.compaction.offsets[:2]),
+        three.brokers[broker_id].own_ref,
+    )
+
+
+@pytest.mark.parametrize("when", ["running", "stopped", "crashed"])
+def test_one_flipped_bit_in_any_file_changes_nothing_that_clients_see(tmp_path, when):
+    async def scenario():
+        rng = random.Random(when)
+        async with trio(tmp_path, bucket=MemoryStore(), replica_fetch_wait_max_ms="5000") as three:
+            await with_every_kind_of_file(three)
+            expected = await visible_state(three, 0)
+            assert expected[1] == [(7, RECORDS)]
+            for kind in sorted(KINDS | AFTER_CLEAN_STOP if when == "stopped" else KINDS):
+                if when != "running":
+                    await (three.stop(0) if when == "stopped" else three.crash(0))
+                path, inode = rng.choice(
+                    [
+                        (path, inode)
+                        for path, inode in files(three, 0).items()
+                        if kind_of(path) == kind and inode.data and not path.startswith("__")
+                    ]
+                )
+                before = bytes(inode.data)
+                # The first batches are below the log start, and the last field of an aborted transaction is a hint.
+                low, high = {".log": (len(before) // 2, len(before)), ".txnindex": (0, 26)}.get(
+                    kind, (0, len(before))
+                )
+                inode.flip(rng.randrange(low, high), 1 << rng.randrange(8))
+                if when != "running":
+                    await three.start(0)
+                    await three.in_sync(3)
+                await scrub(three)
+                assert await visible_state(three, 0) == expected, path
+                if when == "running" and kind not in WITH_OWN_CHECKSUM:
+                    repaired = bytes(files(three, 0)[path].data)
+                    assert is_intact(repaired) if kind == "compaction-history" else repaired == before, path
+                assert not damage_reports(three.brokers[0]), path
+            assert not losses(three)
+
+    run(scenario())
+
+
+# -- batches -----------------------------------------------------------------------------------------------------------
+
+
+def test_every_field_of_a_batch_is_repaired_without_an_election(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await filled(three)
+            before = states(three)
+            inode = segment_with(three, leader.config.broker_id, record(14))
+            intact = bytes(inode.data)
+            start = intact.rindex((14).to_bytes(8), 0, intact.index(record(14)))
+            for position in range(start, start + HEADER_SIZE + 1):
+                inode.flip(position, 1 << position % 8)
+                await scrub(three)
+                assert inode.data == inode.durable == intact, position - start
+            assert repairs(leader)[-1].startswith("records 14 to 14 from broker")
+            assert states(three) == before
+            partition_id = (UUID(bytes=three.partition(0).topic_id), 0)
+            assert leader.problems.verified_ms(partition_id, Tier.VOLUME) is None
+            await scrub(three)
+            assert leader.problems.verified_ms(partition_id, Tier.VOLUME)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+@pytest.mark.parametrize("crashes", [False, True])
+def test_replicas_that_are_all_damaged_in_different_places_lose_nothing(tmp_path, replicas, crashes):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await filled(three, replicas)
+            members = states(three)[0].replicas
+            for number, broker_id in enumerate(members):
+                flip_in(three, broker_id, record(4 + number))
+                flip_in(three, broker_id, record(RECORDS - 1 - number))
+            if crashes:
+                for broker_id in members:
+                    await three.crash(broker_id)
+                await asyncio.gather(*(three.start(broker_id) for broker_id in members))
+                await three.in_sync(replicas)
+            await scrub(three)
+            await assert_all_read_back(three)
+
+    run(scenario())
+
+
+def test_the_bucket_repairs_records_that_are_damaged_on_every_volume(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, bucket=MemoryStore()) as three:
+            leader = await filled(three)
+            await until(lambda: tier(three, leader.config.broker_id).tiered_through > 5)
+            for broker_id in three.brokers:
+                flip_in(three, broker_id, record(4))
+            await scrub(three)
+            await assert_all_read_back(three)
+            assert "from the bucket" in repairs(leader)[0]
+
+    run(scenario())
+
+
+def test_records_without_a_good_copy_are_reported_and_never_served(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await filled(three)
+            for broker_id in three.brokers:
+                flip_in(three, broker_id, record(14))
+            for broker in three.brokers.values():
+                await broker.scrub.scrub()
+            await until(lambda: losses(three))
+            assert losses(three) == ["records 14 to 14"]
+            assert "no good copy exists" in damage_reports(leader)[0]
+            async with three.client(leader) as client:
+                response = await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 14}))
+            assert row(response).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+            assert await read_all(three, leader, 15) == texts(15, RECORDS)
+
+            await leader.replicas.find(TOPIC, 0).delete_records(15)
+            await until(lambda: not any(map(damage_reports, three.brokers.values())))
+
+    run(scenario())
+
+
+def test_nothing_is_reported_lost_while_a_replica_is_down(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await filled(three, 2)
+            follower_id = states(three)[0].replicas[1]
+            await three.stop(follower_id)
+            flip_in(three, leader.config.broker_id, record(14))
+            await leader.scrub.scrub()
+            await asyncio.sleep(20)
+            assert damage_reports(leader)
+            await three.start(follower_id)
+            await until(lambda: not damage_reports(leader))
+            await assert_all_read_back(three)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("position", [7, 11, 15, HEADER_SIZE + 9], ids=["offset", "length", "epoch", "value"])
+def test_a_follower_that_is_sent_a_damaged_batch_makes_the_leader_repair_it(tmp_path, position):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await filled(three)
+            behind = states(three)[0].replicas[2]
+            await three.stop(behind)
+            assert await three.write(b"the last one") == [0]
+            inode = segment_with(three, leader.config.broker_id, b"the last one")
+            inode.flip(len(inode.data) - len(batch(b"the last one")) + position, 0x20)
+            await three.start(behind)
+            await three.in_sync(3)
+            assert repairs(leader)
+            assert (await read_all(three, three.brokers[behind]))[-2:] == [*texts(29, 30), b"the last one"]
+
+    run(scenario())
+
+
+def test_a_leader_steps_down_and_drops_a_damaged_batch_that_was_never_committed(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await filled(three)
+            epoch = states(three)[0].leader_epoch
+            log = leader.replicas.find(TOPIC, 0).log
+            log.stage(memoryview(bytearray(batch(b"in flight"))), epoch, 1_700_000_000_000)
+            log.commit()
+            flip_in(three, leader.config.broker_id, b"in flight")
+            await until(lambda: states(three)[0].leader_epoch > epoch and three.leader() is not None)
+            await three.in_sync(3)
+            assert await three.write(b"again") == [0]
+            assert await read_all(three, three.leader()) == [*texts(0, RECORDS), b"again"]
+            assert not losses(three)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("role", [0, 1], ids=["leader", "follower"])
+def test_a_replica_whose_file_was_cut_short_copies_the_partition_again(tmp_path, role):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await filled(three)
+            broker_id = states(three)[0].replicas[role]
+            await three.stop(broker_id)
+            inode = segment_with(three, broker_id, record(4))
+            inode.truncate(inode.data.index(record(4)))
+            broker = await three.start(broker_id)
+            await three.in_sync(3)
+            if role == 0:
+                for other in set(three.brokers) - {broker_id}:
+                    await three.stop(other)
+                    await three.start(other)
+                    await three.in_sync(3)
+                assert three.leader() is broker
+            await scrub(three)
+            await until(lambda: three.partition(broker_id).high_watermark == RECORDS)
+            await three.in_sync(3)
+            await assert_all_read_back(three)
+            assert "by copying the partition again" in repairs(broker)[-1]
+
+    run(scenario())
+
+
+def test_a_damaged_batch_of_a_compacted_log_is_repaired_before_it_is_cleaned(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, log_cleaner_backoff_ms="1000") as three:
+            config = {
+                "cleanup.policy": "compact",
+                "min.cleanable.dirty.ratio": "0.01",
+                "internal.segment.bytes": "1000",
+            }
+            await three.made.create_topic(TOPIC, replicas=3, config=config)
+            leader = await three.in_sync(3)
+
+            async def put(*keys):
+                async with three.client(leader) as client:
+                    for key in keys:
+                        data = build_batch(
+                            [Record(-1, 1_700_000_000_000, key, key + b" value" + bytes(200), ())]
+                        )
+                        await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: data}))
+
+            await put(b"a", b"kept", *[b"a"] * 8)
+            await until(lambda: leader.cleaning.cleaner.metrics.cleanings)
+            await asyncio.sleep(2)
+            flip_in(three, leader.config.broker_id, b"kept value")
+            await put(*[b"a"] * 8)
+            await until(lambda: repairs(leader))
+            assert segment_with(three, leader.config.broker_id, b"kept value")
+            assert not leader.cleaning.cleaner.uncleanable
+
+    run(scenario())

@@ -1,0 +1,123 @@
+"""A broker whose disk stalls hands over its leaderships and returns by itself."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness.in_process import now, run, until
+from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.trio import TOPIC, states, trio
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.problems import Kind
+from strandline_broker.wire.apis import ApiKey
+
+
+def stall(broker, *names):
+    for name in names or broker.pools:
+        broker.pools[name].stalled = True
+
+
+def resume(broker):
+    for pool in broker.pools.values():
+        pool.resume()
+
+
+def is_reported(broker):
+    return any(problem.kind is Kind.DISK_STALLED for problem in broker.problems)
+
+
+async def started(three, replicas=3, **config):
+    config = {"min.insync.replicas": str(min(replicas, 2)), **config}
+    await three.made.create_topic(TOPIC, replicas=replicas, config=config)
+    leader = await three.in_sync(replicas)
+    assert await three.write(b"before") == [0]
+    return leader
+
+
+@pytest.mark.parametrize("pools", [(), ("log-sync",)], ids=["whole disk", "syncs"])
+def test_writes_resume_soon_after_the_leaders_disk_hangs(tmp_path, pools):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            sick = await started(three)
+            stall(sick, *pools)
+            began = now()
+            async with three.client(sick) as client:
+                request = produce(TOPIC, {0: batch(b"during")}, timeout_ms=30_000)
+                response = await client.ask(ApiKey.PRODUCE, PRODUCE_V, request)
+            assert row(response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+            assert await three.write(b"after") == [0]
+            assert now() - began < 8
+            assert three.leader() is not sick
+            assert is_reported(sick)
+
+            resume(sick)
+            await three.in_sync(3)
+            assert not is_reported(sick)
+            assert sick.storage.health.writable
+
+    run(scenario())
+
+
+def test_a_follower_whose_disk_hangs_leaves_the_isr(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await started(three)
+            stall(next(broker for broker in three.brokers.values() if broker is not leader))
+            began = now()
+            assert await three.write(b"during", acks=1) == [0]
+            assert await three.in_sync(2) is leader
+            assert now() - began < 8
+
+    run(scenario())
+
+
+def test_an_idle_broker_that_cannot_save_its_election_hands_over(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await started(three, **{"min.insync.replicas": "1"})
+            successor = three.brokers[states(three)[0].replicas[1]]
+            stall(successor)
+            await three.crash(leader.config.broker_id)
+            began = now()
+            assert await three.write(b"after") == [0]
+            assert three.leader() is not successor
+            assert now() - began < 15
+
+    run(scenario())
+
+
+def test_the_last_in_sync_replica_keeps_its_partition(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await started(three, replicas=1)
+            before = states(three)
+            stall(leader)
+            writing = asyncio.create_task(three.write(b"during"))
+            await until(lambda: is_reported(leader))
+            await asyncio.sleep(10)
+            assert states(three) == before
+            resume(leader)
+            await writing
+            await until(lambda: leader.storage.health.writable)
+            assert await three.read(leader) == [b"before", b"during"]
+
+    run(scenario())
+
+
+def test_leaderships_do_not_circle_while_all_disks_are_slow(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, lease_renew_ms="1500", replica_fetch_wait_max_ms="5000") as three:
+            await started(three)
+            for broker in three.brokers.values():
+                for pool in broker.pools.values():
+                    pool._delay_s = lambda: 6.5
+            first_epoch, began = states(three)[0].leader_epoch, now()
+            while now() - began < 90:
+                await three.write(b"slow", acks=1)
+            assert states(three)[0].leader_epoch <= first_epoch + 1
+            assert all(broker.storage.health.writable for broker in three.brokers.values())
+            assert sum(broker.storage.health.failures for broker in three.brokers.values()) == 3
+
+    run(scenario())

@@ -1,0 +1,55 @@
+"""Opening a log never cuts or skips records because of one flipped bit."""
+
+from __future__ import annotations
+
+import pytest
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, make_batch
+
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
+from strandline_broker.log.retention import obsolete_segments
+from strandline_broker.wire.batch import LEADER_EPOCH_OFFSET, MAGIC_OFFSET
+
+CONFIG = LogConfig(index_interval_bytes=100, retention_ms=1000)
+SIZE = len(make_batch(2))
+END = 10
+
+
+def written(*, close):
+    disk = SimDisk()
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
+    for number in range(END // 2):
+        log.stage(memoryview(make_batch(2, timestamp=NOW_MS + 10 * number)), 3, NOW_MS)
+    log.commit()
+    log.sync()
+    if close:
+        log.close()
+    return disk
+
+
+@pytest.mark.parametrize(("clean", "recovery_point"), [(False, 0), (False, END), (True, END)])
+@pytest.mark.parametrize("number", [0, 2, 4])
+def test_the_log_keeps_its_end_and_its_epochs(clean, recovery_point, number):
+    for position in range(SIZE):
+        if number == 4 and not recovery_point and LEADER_EPOCH_OFFSET <= position < MAGIC_OFFSET:
+            continue  # an unsynced last batch may begin a new epoch
+        disk = written(close=clean)
+        dict(disk.files())[f"t-0/{0:020d}.log"].flip(number * SIZE + position, 1 << position % 8)
+        log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=clean, recovery_point=recovery_point)
+        assert (log.end_offset, log.size_bytes, log.epochs.entries) == (END, 5 * SIZE, [(3, 0)]), position
+        if not (clean or LEADER_EPOCH_OFFSET <= position < MAGIC_OFFSET):
+            ((_, damaged),) = log.damage
+            assert damaged.first_offset <= 2 * number < damaged.end_offset, position
+
+
+def test_a_wrong_time_index_does_not_make_retention_delete_a_segment():
+    disk = written(close=False)
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=False)
+    log.roll(NOW_MS)
+    log.close()
+    index = dict(disk.files())[f"t-0/{0:020d}.timeindex"]
+    del index.data[:-12]
+    index.flip(2)  # 35 years earlier
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
+    assert obsolete_segments(log, NOW_MS + 500, END) == 0
