@@ -298,7 +298,7 @@ def test_applications_continue_after_the_namespace_is_lost(production, tmp_path)
     assert (status["sourceClusterId"], status["exactlyOnce"]) == (source, False)
     message = condition(production.demo.cluster(), "Restored")["message"]
     assert all(
-        text in message for text in (status["lastUploadTime"], "known gap", "Exactly-once does not hold")
+        text in message for text in (status["lastUploadTime"], "is unknown", "Exactly-once does not hold")
     )
 
 

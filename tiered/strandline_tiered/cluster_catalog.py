@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from crc32c import crc32c
-
 from strandline_tiered.cluster_record import ClusterRecord, encode_record
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import (
-    MAX_SEQUENCE,
     ClaimName,
     RecordName,
     cluster_prefix,
     parse_key,
     parse_record_key,
+    records_prefix,
 )
 from strandline_tiered.lineage import StoredCluster
 from strandline_tiered.newest_objects import collect_records, load_newest_record
 from strandline_tiered.object_store import ObjectStore
+
+_FIRST_OF_BROKERS = RecordName(1, 0)
 
 
 async def read_clusters(store: ObjectStore) -> list[StoredCluster]:
@@ -47,8 +47,16 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
         record = await load_newest_record(store, cluster_id)
     except FormatError as error:
         return StoredCluster(cluster_id, damage=str(error))
-    is_complete = record is None or record.contents is not None or await _has_claim(store, cluster_id)
-    return StoredCluster(cluster_id, record, is_complete)
+    is_inherited = record is not None and (
+        record.contents is None or await _newest_name(store, cluster_id) < _FIRST_OF_BROKERS
+    )
+    is_complete = not is_inherited or await _has_claim(store, cluster_id)
+    return StoredCluster(cluster_id, record, is_complete, is_inherited=is_inherited)
+
+
+async def _newest_name(store: ObjectStore, cluster_id: UUID) -> RecordName:
+    parsed = [parse_record_key(info.key) async for info in store.list(records_prefix(cluster_id))]
+    return max((name for _, name in filter(None, parsed)), default=RecordName(0, 0))
 
 
 async def _has_claim(store: ObjectStore, cluster_id: UUID) -> bool:
@@ -59,14 +67,16 @@ async def _has_claim(store: ObjectStore, cluster_id: UUID) -> bool:
     return False
 
 
-async def register_restore(store: ObjectStore, record: ClusterRecord, attempt: int | None = None) -> None:
-    """Write the record that marks a cluster as incomplete. Call it before the first copy. Raises Rejected, Unavailable.
+async def next_attempt(store: ObjectStore, cluster_id: UUID) -> int:
+    """Return a number above that of every attempt that has registered. Raises Rejected, Unavailable."""
+    return (await _newest_name(store, cluster_id)).sequence // 2 + 1
 
-    The record of a later `attempt` replaces those of earlier attempts.
+
+async def register_restore(store: ObjectStore, record: ClusterRecord, attempt: int) -> None:
+    """Write a record of a restore, which replaces those of earlier attempts. Raises Rejected, Unavailable.
+
+    An attempt writes one record without contents before its first copy, and one with contents after its last.
     """
-    assert record.contents is None, "only a broker completes a cluster"
-    data = encode_record(record)
-    # Without an attempt the name depends on the content, so that no key is overwritten with other bytes (invariant 4).
-    name = RecordName(0, crc32c(data) & MAX_SEQUENCE if attempt is None else attempt)
-    await store.put(name.key(record.cluster_id), (data,))
+    name = RecordName(0, 2 * attempt + (record.contents is not None))
+    await store.put(name.key(record.cluster_id), (encode_record(record),))
     await collect_records(store, record.cluster_id, name)

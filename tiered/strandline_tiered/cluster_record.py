@@ -1,8 +1,7 @@
 """The cluster record: a cluster's name, lineage and access state, as a restore needs them (design 7.7).
 
 The leader of partition 0 of `__consumer_offsets` writes the records, under its leader epoch plus one. Epoch 0 is reserved
-for the record with which a restore begins. That record has no `contents`, so a cluster counts as complete only after one
-of its brokers has written a record.
+for the restore, which writes a record without `contents` before it copies, and one with the access state afterwards.
 """
 
 from __future__ import annotations
@@ -17,6 +16,8 @@ from strandline_tiered.envelope import Fields, FormatError
 
 MAGIC = b"SLCR"
 VERSION = 1
+BLOCKED_FLUSH_VERSION = 2
+"""Adds `blockedFlush`. A record has this version only while a flush is blocked."""
 REFRESH_INTERVAL_MS = 300_000
 """A running cluster rewrites an unchanged record at this interval, which shows when the cluster was last alive."""
 
@@ -32,8 +33,8 @@ class Lineage(NamedTuple):
 class Flush(NamedTuple):
     """A completed flush. The bucket has every record and offset that was committed before the request.
 
-    `contents` is the digest of that data (`flush_digest`). `quiescent` means that nothing was written during the flush, and
-    `written_after` that a broker saw a write after it. The times are informational.
+    `contents` is the digest of that data (`flush_digest`). `quiescent` means that nothing was written during the flush and
+    that no topic had opted out. `written_after` means that a broker saw a write after it. The times are informational.
     """
 
     requested_at_ms: int
@@ -41,6 +42,13 @@ class Flush(NamedTuple):
     contents: str = ""
     quiescent: bool = False
     written_after: bool = False
+
+
+class BlockedFlush(NamedTuple):
+    """A flush that has not completed. Its `problems` name the partitions that it could not upload."""
+
+    requested_at_ms: int
+    problems: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +73,8 @@ class Contents:
 class ClusterRecord:
     """One version of the record. `namespace` is empty outside Kubernetes.
 
-    `deleted_at_ms` marks a Cluster that was deleted with `deletionPolicy: Delete`. `flush` is the last completed flush.
+    `deleted_at_ms` marks a Cluster that was deleted with `deletionPolicy: Delete`. `flush` is the last completed flush,
+    and `blocked_flush` a later one.
     """
 
     cluster_id: UUID
@@ -77,12 +86,13 @@ class ClusterRecord:
     flush: Flush | None = None
     deleted_at_ms: int | None = None
     next_producer_id_block: int = 0
+    blocked_flush: BlockedFlush | None = None
 
 
 def encode_record(record: ClusterRecord) -> bytes:
     """Return the object's bytes."""
     contents, lineage, flush = record.contents, record.lineage, record.flush
-    body = {
+    body: dict[str, Any] = {
         "clusterId": str(record.cluster_id),
         "namespace": record.namespace,
         "name": record.name,
@@ -114,12 +124,16 @@ def encode_record(record: ClusterRecord) -> bytes:
             "groupConfigs": contents.group_configs,
         },
     }
-    return envelope.encode(MAGIC, VERSION, body)
+    if (blocked := record.blocked_flush) is not None:
+        body["blockedFlush"] = {"requestedAtMs": blocked.requested_at_ms, "problems": blocked.problems}
+    return envelope.encode(MAGIC, VERSION if blocked is None else BLOCKED_FLUSH_VERSION, body)
 
 
 def decode_record(data: bytes) -> ClusterRecord:
     """Decode a record. Raises FormatError or its subclass UnsupportedVersion."""
-    fields = envelope.decode(MAGIC, VERSION, data)
+    fields = envelope.decode(MAGIC, BLOCKED_FLUSH_VERSION, data)
+    has_blocked_flush = envelope.version_of(data) == BLOCKED_FLUSH_VERSION
+    blocked = fields.optional_fields("blockedFlush") if has_blocked_flush else None
     contents, lineage, flush = map(fields.optional_fields, ("contents", "lineage", "flush"))
     record = ClusterRecord(
         cluster_id=envelope.uuid(fields.text("clusterId"), "SLCR.clusterId"),
@@ -139,8 +153,11 @@ def decode_record(data: bytes) -> ClusterRecord:
         else None,
         deleted_at_ms=fields.optional_number("deletedAtMs"),
         next_producer_id_block=fields.number("nextProducerIdBlock"),
+        blocked_flush=BlockedFlush(blocked.number("requestedAtMs"), blocked.texts("problems"))
+        if blocked
+        else None,
     )
-    for part in filter(None, (fields, contents, lineage, flush)):
+    for part in filter(None, (fields, contents, lineage, flush, blocked)):
         part.end()
     return record
 

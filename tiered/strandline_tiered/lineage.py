@@ -18,12 +18,14 @@ class StoredCluster:
     """A cluster in a bucket. `record` is None if an older release wrote the cluster, or if the record is unreadable.
 
     `damage` describes an unreadable record. `is_complete` is false for a restore whose brokers have never run.
+    `is_inherited` means that the restore wrote the record, and no broker has replaced it.
     """
 
     cluster_id: UUID
     record: ClusterRecord | None = None
     is_complete: bool = True
     damage: str = ""
+    is_inherited: bool = False
 
     @property
     def identity(self) -> tuple[str, str] | None:
@@ -73,6 +75,21 @@ def superseded_by_restore(
         {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete} - {source}
     )
     return (source, *others)[:MAX_SUPERSEDED]
+
+
+def access_origin(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> StoredCluster | None:
+    """Return the cluster whose record has the access state of `cluster`, or None if the bucket no longer has it.
+
+    Restores of earlier releases recorded no access state. Until a broker records it, such a cluster has that of its source.
+    """
+    unvisited = {other.cluster_id: other for other in clusters}
+    while (
+        cluster.record is not None and cluster.record.contents is None and cluster.record.lineage is not None
+    ):
+        if cluster.record.lineage.restored_from not in unvisited:
+            return None
+        cluster = unvisited.pop(cluster.record.lineage.restored_from)
+    return cluster
 
 
 def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:

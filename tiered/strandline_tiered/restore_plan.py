@@ -7,8 +7,9 @@ writes different content under the same key (invariant 4).
   prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
 - Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
   start above that epoch.
-- A deleted topic is restored only on request, and never after it was purged. For a topic that opted out and has no
-  uploads, only the definition is restored. A compacted topic is restored like a tiered one, and its leaders download it.
+- A deleted topic stays deleted unless it is requested, and can be undeleted later. A purged topic is never restored.
+- For a topic that opted out and has no uploads, only the definition is restored. A compacted topic is restored like a
+  tiered one, and its leaders download it.
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
@@ -122,17 +123,20 @@ class Tiers(Enum):
 class Choice(NamedTuple):
     """Selects topics by name or as `NAME-ID`. An empty `topics` selects all, and `left_out` takes precedence.
 
-    A deleted topic is restored if it is named, or with `include_deleted`.
+    A deleted topic is undeleted if it is named, or with `include_deleted`. The topics in `kept` were restored by an earlier
+    run, and are selected in any case.
     """
 
     topics: frozenset[str] = frozenset()
     left_out: frozenset[str] = frozenset()
     include_deleted: bool = False
+    kept: frozenset[str] = frozenset()
 
     def includes(self, topic: FoundTopic) -> bool:
         """Whether the topic is selected."""
         names = {topic.keys.topic, topic.label}
-        return not names & self.left_out and (not self.topics or bool(names & self.topics))
+        is_named = not self.topics or bool(names & self.topics)
+        return bool(names & self.kept) or (is_named and not names & self.left_out)
 
     def unknown(self, topics: Iterable[FoundTopic]) -> list[str]:
         """Return the given names that match no topic."""
@@ -189,12 +193,16 @@ class TopicPlan:
 
 @dataclass(frozen=True, slots=True)
 class TopicsPlan:
-    """The topics to restore, the `skipped` (topic, reason) pairs, `notes` for the user, and blocking `problems`."""
+    """The topics to restore, the `skipped` (topic, reason) pairs, `notes` for the user, and blocking `problems`.
+
+    `deleted` has those of the skipped topics that come back as deleted topics.
+    """
 
     topics: tuple[TopicPlan, ...] = ()
     skipped: tuple[tuple[str, str], ...] = ()
     notes: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    deleted: tuple[TopicPlan, ...] = ()
 
 
 def plan_topics(
@@ -209,12 +217,16 @@ def plan_topics(
     skipped: list[tuple[str, str]] = []
     notes: list[str] = []
     wanted: list[FoundTopic] = []
+    deleted: list[TopicPlan] = []
     live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.includes(topic)}
     for topic in found:
         if topic.keys.topic in INTERNAL_TOPICS:
             continue
         if topic.is_deleted and not _is_requested(topic, choice, live_names):
             skipped.append((topic.label, DELETED))
+            # Damage to a deleted topic must not hold up the restore of the others.
+            if choice.includes(topic) and topic.object_bytes and not topic.is_purged and not topic.damage:
+                deleted.append(_plan_topic(topic, target, tiers, []))
         elif not choice.includes(topic):
             skipped.append((topic.label, "it was not selected"))
         else:
@@ -227,8 +239,15 @@ def plan_topics(
             problems.append(f"{count} topics are called {name}; leave out all but one: {labels}")
     if problems:
         return TopicsPlan((), tuple(skipped), (), tuple(problems))
-    topics = [_plan_topic(topic, target, tiers, notes) for topic in wanted]
-    return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes))
+    topics = [_plan_topic(_undeleted(topic, notes), target, tiers, notes) for topic in wanted]
+    return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes), deleted=tuple(deleted))
+
+
+def _undeleted(topic: FoundTopic, notes: list[str]) -> FoundTopic:
+    if topic.manifest is None or not topic.is_deleted:
+        return topic
+    notes.append(f"{topic.keys.topic}: was deleted in the old cluster, and is restored on request")
+    return replace(topic, manifest=replace(topic.manifest, deleted_at_ms=None))
 
 
 def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> bool:
@@ -236,7 +255,7 @@ def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> 
     if deleted.is_purged or not choice.includes(deleted):
         return False
     name = deleted.keys.topic
-    return deleted.label in choice.topics or (
+    return deleted.label in choice.topics | choice.kept or (
         (name in choice.topics or choice.include_deleted) and name not in live_names
     )
 
@@ -244,7 +263,7 @@ def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> 
 def _selection_problems(
     found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice
 ) -> Iterator[str]:
-    """Yield why a named topic would not be restored, or why no topic would."""
+    """Yield why a named topic would not be restored."""
     restored = {*SNAPSHOT_TOPICS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
     for name in sorted(choice.topics - restored):
         matches = [topic for topic in found if name in (topic.keys.topic, topic.label)]
@@ -256,11 +275,6 @@ def _selection_problems(
             yield f"topic {name} was deleted and purged, so its records are no longer in the bucket"
         else:
             yield f"topic {name} is both named and left out"
-    deleted = [
-        topic.label for topic in found if topic.is_deleted and not topic.is_purged and choice.includes(topic)
-    ]
-    if deleted and not wanted:
-        yield f"all topics are deleted; restore them with --include-deleted, or name some: --topic {deleted[0]}"
 
 
 def _plan_topic(
@@ -268,9 +282,6 @@ def _plan_topic(
 ) -> TopicPlan:
     old = topic.manifest
     assert old is not None, "topics without a manifest are a problem"
-    if topic.is_deleted:
-        notes.append(f"{topic.keys.topic}: was deleted in the old cluster, and is restored on request")
-        old = replace(old, deleted_at_ms=None)
     keys = TopicKeys(target, topic.keys.topic, topic.keys.topic_id)
     config = dict(old.config)
     tiered = tiers(config)

@@ -29,7 +29,6 @@ from strandline_operator.validation.quantity import size
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    from strandline_cli.commands.tier_restore import Restore, Target
     from strandline_tiered.inspection import PartitionOverview, TopicOverview
     from strandline_tiered.lineage import StoredCluster
     from strandline_tiered.verify import Finding, Totals
@@ -231,20 +230,16 @@ def restore(
         source, Choice(frozenset(topics), frozenset(left_out), include_deleted), brokers, dry_run, deep
     )
 
-    def open_target() -> AbstractAsyncContextManager[Target]:
+    def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:
         if cluster_name is not None:
-            return tier_restore.kubernetes_target(namespace, cluster_name)
-        return tier_restore.dev_target(choice.data_dir, dry_run=dry_run)
+            return tier_restore.in_kubernetes(namespace, cluster_name)
+        return tier_restore.in_directory(choice.data_dir, dry_run=dry_run)
 
-    async def run() -> Restore:
-        return await tier_restore.restore(choice, open_target, options)
-
-    result = asyncio.run(run())
+    headline, report = asyncio.run(tier_restore.restore(choice, open_destination, options))
     if as_json:
-        print_json(tier_restore.restore_object(result))
-        return
-    for line in tier_restore.restore_lines(result):
-        click.echo(line)
+        print_json(report.to_object())
+    else:
+        click.echo("\n".join((headline, *report.lines())))
 
 
 def _print_leftover(found: dict[str, Any]) -> None:

@@ -8,16 +8,11 @@ import logging
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 import click
 
 from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, opened
-
-if TYPE_CHECKING:
-    from strandline_tiered.object_store import ObjectStore
 
 
 @click.command(hidden=True)
@@ -34,7 +29,7 @@ def bootstrap(
     """Perform the restore that a Cluster's spec.bootstrap requests, and then wait for SIGTERM."""
     from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
     from strandline_broker.cluster.store import StoreError
-    from strandline_cli.restore.runner import Platform, run_restore
+    from strandline_cli.restore.runner import Platform, open_source, run_restore
     from strandline_operator.kubernetes.blueprint import SCRAM, client_listeners
 
     logging.basicConfig(
@@ -69,24 +64,3 @@ def bootstrap(
             asyncio.run(run())
     except StoreError as error:
         raise click.ClickException(str(error)) from error
-
-
-@contextlib.asynccontextmanager
-async def open_source(
-    source: Mapping[str, Any], *, credentials_directory: str | None, ca_file: str | None
-) -> AsyncIterator[ObjectStore]:
-    """Yield the bucket that `spec.bootstrap.source` names."""
-    from strandline_tiered.open_store import open_bucket
-
-    bucket = open_bucket(
-        f"s3://{source['bucket']}/{source.get('prefix', '')}".rstrip("/"),
-        endpoint_url=source.get("endpointUrl"),
-        region=source.get("region"),
-        path_style=source.get("pathStyle"),
-        ca_file=ca_file,
-        credentials_directory=credentials_directory,
-    )
-    try:
-        yield bucket.store
-    finally:
-        await bucket.store.close()

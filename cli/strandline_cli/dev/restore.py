@@ -8,10 +8,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from strandline_broker.cluster.store import ClusterStore
-from strandline_cli.commands.tier_bootstrap import open_source
-from strandline_cli.commands.tier_restore import any_broker_volume
 from strandline_cli.dev.processes import DevOptions, bucket_access, normalize_key
-from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cli.restore.runner import Platform, open_source, run_restore
 from strandline_cli.restore.source import StalledError
 from strandline_cli.store.layout import LayoutError
 from strandline_tiered.bucket_location import DIRECTORY_SCHEME
@@ -22,7 +20,7 @@ from strandline_tiered.open_store import open_bucket
 async def restore(options: DevOptions, store: ClusterStore) -> None:
     """Return when the cluster no longer waits for a restore. The brokers wait for the same. Raises LayoutError."""
     access = bucket_access(options.assignments)
-    if (volume := any_broker_volume(options.data_dir)) is not None:
+    if (volume := options.data_dir.any_broker_volume()) is not None:
         raise LayoutError(
             f"{volume} has the data of an earlier cluster, which may be newer than the bucket. Use a new --data-dir"
         )

@@ -1,1 +1,1 @@
-"""The restore that `Cluster.spec.bootstrap` requests. It runs in the restore pod, or inside `strandline dev`."""
+"""Restores a cluster from its bucket. `procedure` has the steps, and `runner` runs them for `Cluster.spec.bootstrap`."""

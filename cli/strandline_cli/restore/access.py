@@ -1,8 +1,9 @@
-"""Restores the ACLs, quotas and users that Kafka clients created, from a cluster record. `tier restore` uses it too."""
+"""Restores the ACLs, quotas and users that Kafka clients created, from a cluster record."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from strandline_broker.cluster.model import (
@@ -16,7 +17,8 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, entries_of
-from strandline_tiered.cluster_record import ClusterRecord, Contents
+from strandline_cli.restore.source import Source
+from strandline_tiered.cluster_record import Contents
 from strandline_tiered.envelope import FormatError
 
 _PRODUCER_ID_MARGIN = 100_000
@@ -26,14 +28,28 @@ _PRODUCER_ID_MARGIN = 100_000
 class RestoredAccess(NamedTuple):
     """The numbers of restored ACLs, quotas and users, and the users that need a new password."""
 
-    acls: int = 0
-    quotas: int = 0
-    users: int = 0
-    users_without_password: tuple[str, ...] = ()
+    acls: int
+    quotas: int
+    users: int
+    users_without_password: tuple[str, ...]
 
 
-def access_rules_of(contents: Contents, cluster: str) -> list[AccessRules]:
-    """Return the record's AccessRules for the Cluster of this name. Raises FormatError."""
+def inherited_contents(source: Source, cluster: str, *, has_users: bool) -> Contents:
+    """Return the access state and settings that the Cluster of this name gets from the source. Raises FormatError.
+
+    A copy from another bucket gets no passwords, and no broker defaults, which suit only the source's hardware.
+    """
+    contents = source.contents
+    rules = (rules.to_object() for rules in _access_rules(contents, cluster))
+    return replace(
+        contents,
+        access_rules={obj["metadata"]["name"]: obj["spec"] for obj in rules},
+        credentials=contents.credentials if has_users and not source.is_elsewhere else {},
+        broker_defaults={} if source.is_elsewhere else contents.broker_defaults,
+    )
+
+
+def _access_rules(contents: Contents, cluster: str) -> list[AccessRules]:
     try:
         return [
             AccessRules.from_object(new_object(ACCESS_RULES, name, spec, labels={LABEL_CLUSTER: cluster}))
@@ -43,40 +59,42 @@ def access_rules_of(contents: Contents, cluster: str) -> list[AccessRules]:
         raise FormatError(f"the cluster record has an invalid ACL or quota: {error!r}") from error
 
 
-async def restore_access(
-    store: ClusterStore, cluster: str, contents: Contents, *, with_credentials: bool
-) -> RestoredAccess:
-    """Make the clients' AccessRules equal to those of the record, and add its users. Raises FormatError, StoreError."""
-    wanted = access_rules_of(contents, cluster)
+def count(contents: Contents) -> RestoredAccess:
+    """Return what `restore_access` restores from the result of `inherited_contents`."""
+    specs, with_password = contents.access_rules.values(), entries_of(contents.credentials).values()
+    names = {entry.name for entry in with_password}
+    return RestoredAccess(
+        sum(len(spec.get("rules", ())) for spec in specs),
+        sum(len(spec.get("quotas", ())) for spec in specs),
+        len(names),
+        tuple(name for name in contents.users if name not in names),
+    )
+
+
+async def restore_access(store: ClusterStore, cluster: str, contents: Contents) -> None:
+    """Make the clients' AccessRules equal to those of `contents`, and add its users. Raises StoreError."""
     for obj in (await store.list(ACCESS_RULES, (LABEL_CLUSTER, cluster)))[0]:
         # An earlier attempt may have restored a rule that the source has revoked since.
         if AccessRules.fail_closed(obj).managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER):
             await store.delete_if(ACCESS_RULES, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
-    for rules in wanted:
+    for rules in _access_rules(contents, cluster):
         await store.create(ACCESS_RULES, rules.to_object())
-    entries = entries_of(contents.credentials) if with_credentials else {}
+    entries = entries_of(contents.credentials)
 
     def add_unclaimed(current: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
-        taken = {one.name for key, one in current.items() if key not in entries}
-        return {key: one for key, one in entries.items() if one.name not in taken}
+        taken = {entry.name for key, entry in current.items() if key not in entries}
+        return {key: entry for key, entry in entries.items() if entry.name not in taken}
 
     if entries:
         await change_credentials(store, cluster, add_unclaimed)
-    restored = {one.name for one in entries.values()}
-    return RestoredAccess(
-        sum(len(one.rules) for one in wanted),
-        sum(len(one.quotas) for one in wanted),
-        len(restored),
-        tuple(name for name in contents.users if name not in restored),
-    )
 
 
-def first_producer_id_block(record: ClusterRecord | None, restored_at_ms: int) -> int:
+def first_producer_id_block(source: Source, restored_at_ms: int) -> int:
     """Return a block of producer ids above all that the source has issued.
 
     Producers of the source may still be running, and restored logs keep their sequence numbers, so a reused id could have
     its batches discarded as duplicates. A cluster without a record is assumed to have allocated less than one block per
     second since 1970.
     """
-    recorded = record.next_producer_id_block + _PRODUCER_ID_MARGIN if record is not None else 0
-    return max(restored_at_ms // 1000, recorded)
+    record = source.access_record
+    return max(restored_at_ms // 1000, record.next_producer_id_block + _PRODUCER_ID_MARGIN if record else 0)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import partition_for
-from strandline_cli.commands.tier_restore import tiers
-from strandline_cli.restore.source import StalledError
+from strandline_cli.restore.batch_check import BatchCheck
+from strandline_cli.restore.objects import tiers
+from strandline_cli.restore.source import Source, StalledError
+from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import PartitionKeys
 from strandline_tiered.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.restore import BucketRestore, has_changed, read_cluster, read_partition
@@ -17,6 +19,7 @@ from strandline_tiered.restore_plan import (
     FoundPartition,
     FoundTopic,
     OffsetsPlan,
+    TopicPlan,
     TopicsPlan,
     plan_offsets,
     plan_topics,
@@ -32,108 +35,128 @@ class SourceChangedError(Exception):
 
 
 class Copy:
-    """One attempt to copy the cluster `source_id` into the prefix of `target_id`.
+    """One attempt to copy `source` into the prefix of `target_id` in `bucket`.
 
-    `found` has the source's live topics, and `topics` and `offsets` are their plan. `run` sets `source_is_writing`.
+    With `strict`, every name in `choice` must match a topic. `deep` reads every copy back and verifies its batches.
     """
 
     def __init__(
         self,
+        source: Source,
         bucket: ObjectStore,
-        source: ObjectStore,
-        *,
-        source_id: UUID,
         target_id: UUID,
+        *,
+        choice: Choice,
         attempt: int,
         started_at_ms: int,
+        strict: bool = False,
+        deep: bool = False,
     ) -> None:
-        self._source = source
-        self._source_id = source_id
-        self._target_id = target_id
-        self._attempt = attempt
-        self._started_at_ms = started_at_ms
-        self._writer = BucketRestore(bucket, source=None if source is bucket else source)
-        self._choice = Choice()
+        self.source = source
+        self.bucket = bucket
+        self.target_id = target_id
+        self.choice = choice
+        self.attempt = attempt
+        self.started_at_ms = started_at_ms
+        self._strict = strict
+        self._writer = BucketRestore(
+            bucket,
+            log_check=BatchCheck if deep else None,
+            source=source.bucket if source.is_elsewhere else None,
+        )
+        self._listed: list[FoundTopic] = []
         self.progress = self._writer.progress
         self.found: list[FoundTopic] = []
-        self.deleted: list[FoundTopic] = []
-        self._listed: list[FoundTopic] = []
+        """The source's topics. `topics` and `offsets` are their plan."""
         self.topics = TopicsPlan()
         self.offsets = OffsetsPlan()
         self.source_is_writing = False
         self.leftovers: list[str] = []
         """The keys of earlier attempts that the caller must delete after `run`."""
 
-    async def prepare(self, skip_topics: Collection[str]) -> None:
+    async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, ObjectStoreError."""
-        found = await read_cluster(self._source, self._source_id)
-        self.deleted = [topic for topic in found if topic.is_deleted]
+        self._listed = await read_cluster(self.source.bucket, self.source.cluster_id)
         # A topic without a manifest and without data was created in the source's last moments.
-        self.found = [
-            one for one in found if not one.is_deleted and (one.manifest or one.problem or _has_data(one))
-        ]
-        self._listed = found
-        # The manifest stays in Git, so it may skip a topic that a later source no longer has.
-        names = {name for topic in self.found for name in (topic.keys.topic, topic.label)}
-        self._choice = Choice(left_out=frozenset(names.intersection(skip_topics)))
+        self.found = [topic for topic in self._listed if topic.manifest or topic.problem or _has_data(topic)]
+        if self._strict and (unknown := self.choice.unknown(self._listed)):
+            raise StalledError(
+                "UnknownTopic",
+                f"there is no topic {', '.join(unknown)} in the bucket; `strandline tier ls` shows the names and ids",
+            )
+        self.choice = self.choice._replace(left_out=self.choice.left_out - {*self.choice.unknown(self.found)})
         self._plan()
 
     def _plan(self) -> None:
-        plan = plan_topics(self.found, target=self._target_id, choice=self._choice, tiers=tiers)
-        self.topics = replace(plan, topics=tuple(with_sequence(one, self._attempt) for one in plan.topics))
+        plan = plan_topics(self.found, target=self.target_id, choice=self.choice, tiers=tiers)
+        self.topics = replace(
+            plan,
+            topics=tuple(with_sequence(topic, self.attempt) for topic in plan.topics),
+            deleted=tuple(with_sequence(topic, self.attempt) for topic in plan.deleted),
+        )
         self.offsets = plan_offsets(
             self.found,
             self.topics.topics,
-            target=self._target_id,
-            choice=self._choice,
+            target=self.target_id,
+            choice=self.choice,
             partition_of=partition_for,
-            restored_at_ms=self._started_at_ms,
-            sequence=self._attempt,
+            restored_at_ms=self.started_at_ms,
+            sequence=self.attempt,
         )
         if problems := (*plan.problems, *self.offsets.problems):
-            raise self.damaged("; ".join(problems[:_MAX_PROBLEMS]))
+            problem = "; ".join(problems[:_MAX_PROBLEMS])
+            is_selection = self.choice.topics and not any(topic.damage for topic in self.found)
+            raise StalledError("InvalidSelection", problem) if is_selection else self.source.damaged(problem)
 
-    def damaged(self, problem: str) -> StalledError:
-        """Return the error for a source that cannot be restored completely."""
-        return StalledError(
-            "Damaged",
-            f"{problem}. Recover the objects, or list the topic in spec.bootstrap.skipTopics; `strandline tier verify "
-            f"--cluster {self._source_id}` shows all damage",
-        )
+    def keep(self, topics: frozenset[str]) -> None:
+        """Add the topics that an earlier run restored to the plan. Raises StalledError."""
+        self.choice = self.choice._replace(kept=topics)
+        self._plan()
+
+    @property
+    def _planned(self) -> tuple[TopicPlan, ...]:
+        return (*self.topics.topics, *self.topics.deleted)
 
     async def run(self) -> None:
-        """Write all objects. Raises StalledError, SourceChangedError, FormatError, ObjectStoreError."""
-        missing: Mapping[PartitionKeys, NoSuchObject] | None = None
+        """Write all objects. Raises StalledError, SourceChangedError, ObjectStoreError."""
+        missing: Mapping[PartitionKeys, NoSuchObject] = {}
         for _ in range(_MAX_ROUNDS):
-            partitions = [one for topic in self.topics.topics for one in topic.partitions]
-            missing = await self._writer.partitions(
-                [one for one in partitions if not missing or one.keys in missing]
-            )
+            partitions = (partition for topic in self._planned for partition in topic.partitions)
+            try:
+                missing = await self._writer.partitions(
+                    [partition for partition in partitions if not missing or partition.keys in missing]
+                )
+            except FormatError as error:
+                raise self.source.damaged(str(error)) from error
             if not missing:
                 break
             self.found = [await self._reread(topic, missing) for topic in self.found]
-            self.source_is_writing = True
             self._plan()
         else:
             raise SourceChangedError("the source deletes objects faster than they are copied")
-        await self._writer.topic_manifests(self.topics.topics)
+        await self._writer.topic_manifests(self._planned)
         await self._writer.offsets(self.offsets)
-        self.leftovers = await self._writer.leftovers(self._target_id, self.topics.topics, self.offsets)
-        self.source_is_writing |= await has_changed(self._source, self._source_id, self._listed)
+        self.leftovers = await self._writer.leftovers(self.target_id, self._planned, self.offsets)
+        self.source_is_writing = await has_changed(self.source.bucket, self.source.cluster_id, self._listed)
 
     async def _reread(self, topic: FoundTopic, missing: Mapping[PartitionKeys, NoSuchObject]) -> FoundTopic:
-        """Return the topic with the current manifests of the partitions that lost an object."""
+        """Return the topic with the current manifests of the partitions that lost an object.
+
+        A loss that no newer manifest explains becomes a problem, which stalls the restore unless the topic is deleted.
+        """
         partitions: list[FoundPartition] = []
         for old in topic.partitions:
-            error = missing.get(old.keys._replace(cluster_id=self._target_id))
-            new = old if error is None else await read_partition(self._source, old.keys)
-            if error is not None and new.manifest == old.manifest:
-                raise self.damaged(f"topic {topic.keys.topic} has lost the object {error}")
-            if error is not None and new.manifest is None:
+            error = missing.get(old.keys._replace(cluster_id=self.target_id))
+            new = old if error is None else await read_partition(self.source.bucket, old.keys)
+            if error is not None and new.manifest is None and not topic.is_deleted:
                 raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
+            if error is not None and new.manifest in (None, old.manifest):
+                new = replace(old, problem=f"topic {topic.keys.topic} has lost the object {error}")
             partitions.append(new)
         return replace(topic, partitions=tuple(partitions))
 
 
 def _has_data(topic: FoundTopic) -> bool:
-    return bool(topic.object_bytes) or any(one.offsets or one.problem for one in topic.partitions)
+    return bool(topic.object_bytes) or any(
+        partition.offsets or partition.problem for partition in topic.partitions
+    )

@@ -1,75 +1,231 @@
-"""Creates the PartitionSets and Topics of a restored cluster, beside the Topics that its manifests have already applied."""
+"""The PartitionSets and Topics of a restored cluster, and their creation beside the Topics that manifests have applied.
+
+Restored partitions have no leader and an empty ISR, because their records are only in the bucket. They are *recovering*:
+the first leader starts at the manifest's end offset, and accepts records only after it has written its own manifest.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from uuid import UUID
 
+from strandline_broker.cluster import internal_topics, placement, transitions
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CREATED_BY_KAFKA_ADMIN,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
+    MALFORMED,
     NO_LEADER,
     PARTITION_SET,
+    SLICE_SIZE,
     TOPIC,
+    BrokerIdentity,
     Object,
     PartitionSet,
+    PartitionState,
     Topic,
+    TopicOwner,
+    new_object,
+    new_partition_set,
     topic_object_name,
 )
-from strandline_broker.cluster.store import AlreadyExists, ClusterStore
+from strandline_broker.cluster.store import AlreadyExists, ClusterStore, Conflict
 from strandline_cli.restore.source import StalledError
+from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
+from strandline_operator.validation.manifests import validate
+from strandline_operator.validation.quantity import format_time
+from strandline_tiered.keys import TopicManifestName
+from strandline_tiered.restore_plan import TIERING, OffsetsPlan, Tiers, TopicPlan
+from strandline_tiered.topic_manifest import TopicManifest
+
+_MIN_ISR = "min.insync.replicas"
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredObjects:
+    """The objects to create. PartitionSets come first, so that they exist before the Topics that refer to them."""
+
+    partition_sets: tuple[Object, ...]
+    topics: tuple[Object, ...]
+
+
+def tiers(config: Mapping[str, str]) -> Tiers:
+    """Return whether a topic with this configuration is tiered in a cluster that has a bucket (design 7.2)."""
+    return Tiers.SWITCHED_OFF if config.get(TIERING) == "false" else Tiers.YES
+
+
+def make_objects(
+    topics: Sequence[TopicPlan],
+    offsets: OffsetsPlan,
+    *,
+    source: UUID,
+    cluster: str,
+    brokers: int,
+    cluster_config: Mapping[str, str] | None = None,
+    client_topics: Collection[str] = (),
+    now_ms: int = 0,
+) -> RestoredObjects:
+    """Return the objects for a cluster of `brokers` brokers, numbered from 0. A deleted topic gets no Topic.
+
+    Raises ManifestError or InvalidTopicConfig for an invalid topic configuration.
+    """
+    definitions: list[tuple[TopicManifest, list[int]]] = []
+    for plan, layout_of in (
+        (offsets, internal_topics.consumer_offsets),
+        (offsets.share, internal_topics.share_group_state),
+    ):
+        if plan is not None and plan.keys is not None:
+            layout, count = layout_of(cluster_config or {}, brokers=brokers), len(plan.snapshots)
+            name, factor = TopicManifestName(plan.leader_epoch, 0), min(layout.replication_factor, brokers)
+            manifest = TopicManifest(layout.name, plan.keys.topic_id, name, 0, count, factor, layout.config)
+            definitions.append((manifest, [plan.leader_epoch] * count))
+    declared: list[Object] = []
+    for topic in topics:
+        manifest = _fitted(topic.manifest, brokers)
+        if topic.partitions:
+            definitions.append((manifest, [partition.leader_epoch for partition in topic.partitions]))
+        if manifest.deleted_at_ms is None:
+            declared.append(_topic_object(manifest, cluster, is_clients=manifest.topic in client_topics))
+    load, identities = placement.Load(), [BrokerIdentity(number, 0, "") for number in range(brokers)]
+    sets: list[Object] = []
+    for manifest, epochs in definitions:
+        states = []
+        assigned = placement.assign_replicas(len(epochs), manifest.replicas, identities, load=load)
+        for replicas, epoch in zip(assigned, epochs, strict=True):
+            load.count(replicas)
+            states.append(PartitionState(replicas=replicas, isr=(), leader_epoch=epoch, recovering=True))
+        sets += _slices(manifest, states, cluster, now_ms)
+    for obj in (*sets, *declared):
+        obj["metadata"].setdefault("annotations", {})[ANNOTATION_RESTORED_FROM] = str(source)
+    return RestoredObjects(tuple(sets), tuple(declared))
+
+
+def _fitted(manifest: TopicManifest, brokers: int) -> TopicManifest:
+    """Cap the replication factor at the number of brokers, and `min.insync.replicas` at the factor."""
+    replicas, config = min(manifest.replicas, brokers), dict(manifest.config)
+    if int(config.get(_MIN_ISR, "1")) > replicas:
+        config[_MIN_ISR] = str(replicas)
+    return replace(manifest, replicas=replicas, config=config)
+
+
+def _slices(
+    manifest: TopicManifest, states: Sequence[PartitionState], cluster: str, now_ms: int
+) -> Iterator[Object]:
+    """Yield a topic's PartitionSets. Slice 0 makes the topic visible, so it comes last."""
+    for first in reversed(range(0, len(states), SLICE_SIZE)):
+        part = new_partition_set(
+            cluster=cluster,
+            topic_id=manifest.topic_id,
+            topic_name=manifest.topic,
+            slice_index=first // SLICE_SIZE,
+            config=dict(manifest.config),
+            partitions=tuple(states[first : first + SLICE_SIZE]),
+            owner=TopicOwner(manifest.owner) if manifest.owner else None,
+        )
+        if manifest.deleted_at_ms is None:
+            yield part.to_object()
+            continue
+        # The bucket does not have the topic's grace period, so the default period starts again at the restore.
+        obj = transitions.mark_deleting(part, format_time(manifest.deleted_at_ms)).to_object()
+        grace_ms = max(0, now_ms - manifest.deleted_at_ms) + DEFAULT_GRACE_PERIOD_MS
+        obj["metadata"]["annotations"] = {ANNOTATION_GRACE_PERIOD: f"{grace_ms // 1000}s"}
+        yield obj
+
+
+def _topic_object(manifest: TopicManifest, cluster: str, *, is_clients: bool) -> Object:
+    name = topic_object_name(manifest.topic)
+    spec = {
+        "clusterRef": {"name": cluster},
+        **({} if name == manifest.topic else {"topicName": manifest.topic}),
+        "partitions": manifest.partitions,
+        "replicas": manifest.replicas,
+        "config": manifest.config,
+    }
+    labels = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN} if is_clients else None
+    return validate(new_object(TOPIC, name, spec, labels=labels))
 
 
 async def unstarted_partition_sets(store: ClusterStore, cluster: str) -> list[Object]:
     """Return the PartitionSets of earlier attempts. Raises StalledError if the cluster has any others, or has run."""
     objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, cluster))
     for obj in objects:
-        part = PartitionSet.from_object(obj)
-        has_run = any(one.leader != NO_LEADER or one.isr or not one.recovering for one in part.partitions)
-        if has_run or not _is_restored(obj):
+        try:
+            states = PartitionSet.from_object(obj).partitions
+            has_run = any(state.leader != NO_LEADER or state.isr or not state.recovering for state in states)
+        except MALFORMED:
+            has_run = True
+        if has_run or not is_restored(obj):
             raise StalledError(
                 "NotEmpty",
-                f"topic {part.topic_name} already has partitions in this cluster, and a restore never replaces data. "
+                f"the cluster has run (see PartitionSet {obj['metadata']['name']}), and a restore never replaces data",
                 "Restore into a Cluster of another name, with spec.bootstrap.clusterId",
             )
     return objects
 
 
 async def replace_partition_sets(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
-    """Replace the PartitionSets of earlier attempts. Raises StalledError, StoreError."""
+    """Create the PartitionSets, and replace those of earlier attempts that differ. Raises StalledError, StoreError."""
+    missing = {obj["metadata"]["name"]: obj for obj in wanted}
     for obj in await unstarted_partition_sets(store, cluster):
         metadata = obj["metadata"]
-        unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
-        await store.delete_if(PARTITION_SET, metadata["name"], uid=metadata["uid"], tests=unchanged)
-    for obj in wanted:
+        if metadata["name"] in missing and missing[metadata["name"]]["spec"] == obj["spec"]:
+            del missing[metadata["name"]]
+        else:
+            unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
+            await store.delete_if(PARTITION_SET, metadata["name"], uid=metadata["uid"], tests=unchanged)
+    for obj in missing.values():
         await store.create(PARTITION_SET, obj)
 
 
-async def create_missing_topics(
-    store: ClusterStore, cluster: str, wanted: Sequence[Object], client_topics: Collection[str]
-) -> None:
+async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
     """Create a Topic for each restored topic that has none. The existing Topics adopt theirs. Raises StoreError."""
-    restored = {Topic.from_object(obj).topic_name: obj for obj in wanted}
-    existing = [(obj, Topic.from_object(obj)) for obj in (await store.list(TOPIC))[0]]
-    taken = {topic.name for _, topic in existing}
-    declared = {topic.topic_name for _, topic in existing if topic.cluster == cluster}
-    for obj, topic in existing:
-        is_leftover = topic.cluster == cluster and _is_restored(obj) and topic.topic_name not in restored
-        if is_leftover and topic.meta.generation <= 1:
+    missing = {Topic.from_object(obj).topic_name: obj for obj in wanted}
+    restored, taken = set(missing), set()
+    for obj in (await store.list(TOPIC))[0]:
+        topic = Topic.from_object(obj)
+        taken.add(topic.name)
+        if topic.cluster != cluster:
+            continue
+        missing.pop(topic.topic_name, None)
+        if is_restored(obj) and topic.meta.generation <= 1 and topic.topic_name in restored:
+            await _release_fields(store, obj)
+        elif is_restored(obj) and topic.meta.generation <= 1:
             # Only an earlier attempt wanted it, and it would become an empty topic.
             await store.delete_if(TOPIC, topic.name, uid=topic.uid)
-    for name in sorted(restored.keys() - declared):
-        metadata, spec = dict(restored[name]["metadata"]), dict(restored[name]["spec"])
-        if name in client_topics:
-            metadata["labels"] = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}
+    for name, obj in sorted(missing.items()):
+        metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
         if metadata["name"] in taken:
             # A copy may share its namespace with the source, whose Topics have the obvious names.
             metadata["name"], spec["topicName"] = topic_object_name(f"{cluster}.{name}"), name
         with contextlib.suppress(AlreadyExists):  # A manifest declared it in the meantime.
-            await store.create(TOPIC, {**restored[name], "metadata": metadata, "spec": spec})
+            await _release_fields(
+                store, await store.create(TOPIC, {**obj, "metadata": metadata, "spec": spec})
+            )
 
 
-def _is_restored(obj: Object) -> bool:
+async def _release_fields(store: ClusterStore, topic: Object) -> None:
+    """Give up Kubernetes' field ownership of a restored Topic's spec, so that server-side apply can change it."""
+    metadata = topic["metadata"]
+    entries = metadata.get("managedFields") or []
+    owner = next((entry for entry in entries if "f:spec" in entry.get("fieldsV1", {})), None)
+    if owner is None or any(entry.get("operation") == "Apply" for entry in entries):
+        return
+    # One entry must remain. Otherwise the first apply would assign all fields to the manager `before-first-apply`.
+    kept = {**owner, "fieldsV1": {"f:metadata": {"f:annotations": {f"f:{ANNOTATION_RESTORED_FROM}": {}}}}}
+    operation = {"op": "replace", "path": "/metadata/managedFields", "value": [kept]}
+    with contextlib.suppress(Conflict):  # A manifest has changed the spec.
+        await store.patch_if(
+            TOPIC,
+            metadata["name"],
+            uid=metadata["uid"],
+            tests=[("/metadata/generation", 1)],
+            operations=[operation],
+        )
+
+
+def is_restored(obj: Object) -> bool:
+    """Whether a restore created the object."""
     return ANNOTATION_RESTORED_FROM in (obj["metadata"].get("annotations") or {})

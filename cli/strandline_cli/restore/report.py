@@ -1,23 +1,29 @@
-"""Builds the fields of `Cluster.status.restore` that tell what came back and what is missing. Pure."""
+"""The report of a restore: what came back and what is missing. Pure.
+
+`Report.status_fields` gives `Cluster.status.restore`. `to_object` and `lines` give the output of `tier restore`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
 from typing import Any
 
 from strandline_broker.cluster.flush import is_opted_out
+from strandline_cli.output import format_table, plural
 from strandline_cli.restore.access import RestoredAccess
 from strandline_cli.restore.copy import Copy
-from strandline_operator.controller.conditions import plural
-from strandline_operator.validation.quantity import format_time
-from strandline_tiered.cluster_record import ClusterRecord
+from strandline_operator.controller.conditions import first_names
+from strandline_operator.validation.quantity import format_time, size
 from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.lineage import StoredCluster
 from strandline_tiered.manifest import NO_TIMESTAMP
 from strandline_tiered.restore import Progress
+from strandline_tiered.restore_plan import DELETED, SNAPSHOT_TOPICS, TIERING, GroupReport, PartitionPlan
 
 MAX_LISTED = 50
 """Length of each list in the status. The messages give the full counts."""
+_PARTITION_COLUMNS = ("TOPIC", "PARTITION", "START", "END", "HIGH-WATERMARK", "GAP", "BYTES")
+_GROUP_COLUMNS = ("OFFSETS", "MOVED-BACK", "LEFT-OUT")
 
 
 def progress_fields(progress: Progress) -> dict[str, int]:
@@ -30,110 +36,284 @@ def progress_fields(progress: Progress) -> dict[str, int]:
     }
 
 
-def report(
-    source: StoredCluster, copy: Copy, access: RestoredAccess, warnings: Sequence[str]
-) -> dict[str, Any]:
-    """Return the fields of a completed restore."""
-    record, topics = source.record, copy.topics.topics
-    gaps = sorted((one for topic in topics for one in topic.partitions if one.gap), key=lambda one: -one.gap)
-    manifests = [one.manifest for topic in copy.found for one in topic.partitions if one.manifest is not None]
-    uploaded_at_ms = max((one.written_at_ms for one in manifests if one.end_offset), default=None)
-    # Every new leader rewrites the manifest, so `uploaded_at_ms` is only an upper limit. Producers may set future times.
-    record_times_ms = (min(part.max_timestamp, one.written_at_ms) for one in manifests for part in one.parts)
-    newest_record_ms = max(record_times_ms, default=NO_TIMESTAMP)
-    # A leader that uploads a partition writes a claim even if it has no records. Older releases skipped compacted topics.
-    uploaded = {topic.keys.topic_id for topic in copy.found if topic.partitions}
-    empty = [
-        topic.keys.topic for topic in topics if not topic.partitions or topic.keys.topic_id not in uploaded
-    ]
-    skipped = [name for name, _ in copy.topics.skipped] + [
-        one.label for one in copy.deleted if not one.is_purged
-    ]
-    groups = (*copy.offsets.groups, *copy.offsets.share_groups)
-    fields: dict[str, Any] = {
-        "progress": progress_fields(copy.progress),
-        "topics": len(topics),
-        "partitions": sum(topic.manifest.partitions for topic in topics),
-        "groups": sum(bool(group.restored) for group in groups),
-        "acls": access.acls,
-        "quotas": access.quotas,
-        "users": access.users,
-        "exactlyOnce": is_exactly_once(record, copy),
-        "flushTime": format_time(record.flush.requested_at_ms) if record and record.flush else None,
-        "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
-        "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
-        "accessStateTime": format_time(record.written_at_ms) if record and record.contents else None,
-        "knownGap": sum(one.gap for one in gaps),
-        "gaps": [
-            {
-                "topic": one.keys.topic,
-                "partition": one.keys.partition,
-                "endOffset": one.manifest.end_offset,
-                "highWatermark": one.former_high_watermark,
-            }
-            for one in gaps[:MAX_LISTED]
-        ],
-        "offsetsMovedBack": sum(group.clamped for group in groups),
-        "emptyTopics": empty[:MAX_LISTED],
-        "skippedTopics": skipped[:MAX_LISTED],
-        "usersWithoutPassword": list(access.users_without_password[:MAX_LISTED]),
-        "sourceStillWriting": copy.source_is_writing,
-        "warnings": [*warnings, *_warnings(source, copy, len(empty), len(skipped), access)],
-    }
-    return fields | {"message": _summary(source, fields)}
+class Report:
+    """The result of a restore, or its plan unless `is_done`.
 
+    `warnings` has a limited number of sentences. `notes` has a line for each topic that changed. Callers may add to both.
+    """
 
-def is_exactly_once(record: ClusterRecord | None, copy: Copy) -> bool:
-    """Whether the restored records and offsets are those of a flush with stopped applications."""
-    flush = record.flush if record is not None else None
-    if flush is None or not flush.quiescent or copy.topics.skipped:
-        return False
-    # A topic that opted out may still have older objects, which a flush does not count.
-    topics = [one for one in copy.found if one.manifest is None or not is_opted_out(one.manifest.config)]
-    partitions = [one for topic in topics for one in topic.partitions]
-    ends = [
-        (one.keys.topic_id, one.keys.partition, one.manifest.upload_from)
-        for one in partitions
-        if one.manifest
-    ]
-    return flush.contents == contents_digest(
-        ends, [one.offsets for one in partitions if one.offsets is not None]
-    )
-
-
-def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
-    topics, groups, acls = (plural(fields[f"{noun.lower()}s"], noun) for noun in ("topic", "group", "ACL"))
-    restored = f"restored {topics}, {groups} and {acls} from cluster {source.cluster_id}"
-    more = "; see status.restore.warnings" if fields["warnings"] else ""
-    if fields["exactlyOnce"]:
-        return f"{restored}, as of the flush at {fields['flushTime']}; exactly-once holds{more}"
-    upload = "Nothing was uploaded"
-    if fields["lastUploadTime"]:
-        upload += f" after {fields['lastUploadTime']}"
-    if fields["newestRecordTime"]:
-        upload = f"The newest record is from {fields['newestRecordTime']}. {upload}"
-    return (
-        f"{restored}. {upload}. The known gap is {plural(fields['knownGap'], 'offset')}, and records that were "
-        "not uploaded yet are missing too. Exactly-once does not hold, because records and committed offsets are from "
-        f"different moments{more}"
-    )
-
-
-def _warnings(
-    source: StoredCluster, copy: Copy, empty: int, skipped: int, access: RestoredAccess
-) -> Iterator[str]:
-    if source.record is None or source.record.contents is None:
-        yield (
-            "an older release wrote the source, so the bucket has no ACLs, quotas or users and does not show whether "
-            "authorization was on"
+    def __init__(self, copy: Copy, access: RestoredAccess, brokers: int, is_done: bool) -> None:
+        self.copy, self.access, self.brokers, self.is_done = copy, access, brokers, is_done
+        self._source, self._topics = copy.source, copy.topics.topics
+        self._record = copy.source.stored.record
+        self._flush = self._record.flush if self._record else None
+        self._partitions = [partition for topic in self._topics for partition in topic.partitions]
+        restored = {topic.keys.topic_id for topic in self._topics}
+        self._found = [topic for topic in copy.found if topic.keys.topic_id in restored]
+        # A leader that uploads a partition writes a claim even without records. Older releases skipped compacted topics.
+        uploaded = {topic.keys.topic_id for topic in self._found if topic.partitions}
+        self._empty = [
+            topic.keys.topic
+            for topic in self._topics
+            if not topic.partitions or topic.keys.topic_id not in uploaded
+        ]
+        purged = {topic.label for topic in copy.found if topic.is_purged}
+        self._skipped = [label for label, _ in copy.topics.skipped if label not in purged]
+        self._deleted = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
+        self._shrunk = [topic for topic in self._topics if topic.manifest.replicas > brokers]
+        self._obstacle = self._exactly_once_obstacle()
+        self.exactly_once = not self._obstacle
+        self.warnings = [*self._record_warnings(), *self._topic_warnings(), *self._access_warnings()]
+        self.notes = [*copy.topics.notes]
+        self.notes += (
+            f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {brokers}, one for each broker"
+            for topic in self._shrunk
         )
-    if source.record is not None and source.record.flush is not None and source.record.flush.written_after:
-        yield "clients wrote to the source after its last flush; what was not uploaded since then is missing"
-    if copy.source_is_writing:
-        yield f"cluster {source.cluster_id} is still writing to its bucket; its newer records are not in this cluster"
-    if empty:
-        yield f"{plural(empty, 'topic')} had no uploads and came back empty; see status.restore.emptyTopics"
-    if skipped:
-        yield f"{plural(skipped, 'deleted or skipped topic')} did not come back; see status.restore.skippedTopics"
-    if count := len(access.users_without_password):
-        yield f"set a new password for {plural(count, 'user')}; see status.restore.usersWithoutPassword"
+
+    def _exactly_once_obstacle(self) -> str:
+        """Return why the records and offsets may not be all those of a flush with stopped applications, or ""."""
+        copy = self.copy
+        # Part of a transaction may be in any topic, so every topic must be complete.
+        opted_out = [
+            topic.keys.topic
+            for topic in self._found
+            if topic.manifest and is_opted_out(topic.manifest.config)
+        ]
+        if opted_out:
+            return f"transactions may include topics that opted out of uploads ({first_names(opted_out)})"
+        live = [topic for topic in copy.found if not topic.is_deleted]
+        is_partial = any(why != DELETED for _, why in copy.topics.skipped) or any(
+            topic.keys.topic in SNAPSHOT_TOPICS and {topic.keys.topic, topic.label} & copy.choice.left_out
+            for topic in live
+        )
+        if is_partial or any(topic.is_deleted for topic in self._found):
+            return "topics were left out or undeleted"
+        partitions = [partition for topic in live for partition in topic.partitions]
+        digest = contents_digest(
+            [
+                (part.keys.topic_id, part.keys.partition, part.manifest.upload_from)
+                for part in partitions
+                if part.manifest
+            ],
+            [part.offsets for part in partitions if part.offsets is not None],
+        )
+        if self._flush is None or not self._flush.quiescent or self._flush.contents != digest:
+            return "records and committed offsets are from different moments"
+        return ""
+
+    def _record_warnings(self) -> Iterator[str]:
+        if self._flush is not None and self._flush.written_after:
+            yield "clients wrote to the source after its last flush; what was not uploaded since then is missing"
+        if not self.exactly_once:
+            yield "an unknown number of records may be missing after the last upload; the known gap does not count them"
+        if self._record is not None and (blocked := self._record.blocked_flush) is not None:
+            time = format_time(blocked.requested_at_ms)
+            yield from (f"the flush at {time} did not complete; {problem}" for problem in blocked.problems)
+        if self.copy.source_is_writing:
+            yield f"cluster {self._source.cluster_id} is still writing; its newer records are not in this cluster"
+
+    def _topic_warnings(self) -> Iterator[str]:
+        switched_off = {
+            topic.keys.topic_id
+            for topic in self._found
+            if topic.manifest and TIERING in topic.manifest.config
+        }
+        switched_on = [
+            topic.keys.topic
+            for topic in self._topics
+            if topic.keys.topic_id in switched_off and TIERING not in topic.manifest.config
+        ]
+        deleted = set(self._deleted)
+        for names, what in (
+            (self._empty, "had no uploads and came back empty"),
+            (
+                switched_on,
+                f"lost {TIERING}=false to keep the uploaded records readable, so new records are uploaded too",
+            ),
+            (
+                [topic.keys.topic for topic in self._shrunk],
+                "came back with fewer replicas, one for each broker",
+            ),
+            (self._deleted, "came back deleted, and can be undeleted for 24 hours"),
+            ([label for label in self._skipped if label not in deleted], "did not come back"),
+        ):
+            if names:
+                yield f"{plural(len(names), 'topic')} {what}: {first_names(names)}"
+
+    def _access_warnings(self) -> Iterator[str]:
+        if self._source.access_record is None:
+            yield (
+                "an older release wrote the source, so the bucket has no ACLs, quotas or users and does not show whether "
+                "authorization was on"
+            )
+        elif self._source.stored.is_inherited:
+            yield "no broker of the source recorded its ACLs, so they are those of its own restore; repeat later changes"
+        if names := self.access.users_without_password:
+            yield f"set a new password for {plural(len(names), 'user')}: {first_names(names, MAX_LISTED)}"
+
+    @property
+    def _verdict(self) -> str:
+        if self._flush is not None and self.exactly_once:
+            return f"as of the flush at {format_time(self._flush.requested_at_ms)}; exactly-once holds"
+        return f"Exactly-once does not hold, because {self._obstacle}"
+
+    def status_fields(self) -> dict[str, Any]:
+        """Return the fields of a completed restore in `Cluster.status.restore`."""
+        gaps = sorted(
+            (partition for partition in self._partitions if partition.gap), key=lambda part: -part.gap
+        )
+        manifests = [part.manifest for topic in self._found for part in topic.partitions if part.manifest]
+        uploaded_at_ms = max(
+            (manifest.written_at_ms for manifest in manifests if manifest.end_offset), default=None
+        )
+        # Every new leader rewrites the manifest, so `uploaded_at_ms` is an upper limit. Producers may set future times.
+        record_times_ms = (
+            min(part.max_timestamp, one.written_at_ms) for one in manifests for part in one.parts
+        )
+        newest_record_ms = max(record_times_ms, default=NO_TIMESTAMP)
+        groups, record = (
+            (*self.copy.offsets.groups, *self.copy.offsets.share_groups),
+            self._source.access_record,
+        )
+        fields = self._access_object() | {
+            "usersWithoutPassword": list(self.access.users_without_password[:MAX_LISTED]),
+            "progress": progress_fields(self.copy.progress),
+            "topics": len(self._topics),
+            "partitions": sum(topic.manifest.partitions for topic in self._topics),
+            "groups": sum(bool(group.restored) for group in groups),
+            "exactlyOnce": self.exactly_once,
+            "flushTime": format_time(self._flush.requested_at_ms) if self._flush else None,
+            "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
+            "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
+            "accessStateTime": format_time(record.written_at_ms) if record else None,
+            "knownGap": sum(partition.gap for partition in gaps),
+            "gaps": [{"topic": partition.keys.topic, **_ends(partition)} for partition in gaps[:MAX_LISTED]],
+            "offsetsMovedBack": sum(group.clamped for group in groups),
+            "emptyTopics": self._empty[:MAX_LISTED],
+            "skippedTopics": self._skipped[:MAX_LISTED],
+            "sourceStillWriting": self.copy.source_is_writing,
+            "warnings": self.warnings,
+        }
+        return fields | {"message": self._summary(fields)}
+
+    def _summary(self, fields: dict[str, Any]) -> str:
+        topics, groups, acls = (
+            plural(fields[f"{noun.lower()}s"], noun) for noun in ("topic", "group", "ACL")
+        )
+        restored = f"restored {topics}, {groups} and {acls} from cluster {self._source.cluster_id}"
+        more = "; see status.restore.warnings" if self.warnings else ""
+        if self.exactly_once:
+            return f"{restored}, {self._verdict}{more}"
+        upload = "Nothing was uploaded" + (
+            f" after {fields['lastUploadTime']}" if fields["lastUploadTime"] else ""
+        )
+        if fields["newestRecordTime"]:
+            upload = f"The newest record is from {fields['newestRecordTime']}. {upload}"
+        known = f", and at least {fields['knownGap']}" if fields["knownGap"] else ""
+        return f"{restored}. {upload}. The number of missing records is unknown{known}. {self._verdict}{more}"
+
+    def _access_object(self) -> dict[str, Any]:
+        acls, quotas, users, without_password = self.access
+        return {
+            "acls": acls,
+            "quotas": quotas,
+            "users": users,
+            "usersWithoutPassword": list(without_password),
+        }
+
+    def to_object(self) -> dict[str, Any]:
+        """Return the JSON output of `tier restore`."""
+        return {
+            "from": str(self._source.cluster_id),
+            "clusterId": str(self.copy.target_id) if self.is_done else None,
+            "dryRun": not self.is_done,
+            "topics": [
+                {
+                    "topic": topic.keys.topic,
+                    "topicId": str(topic.keys.topic_id) if topic.partitions else None,
+                    "partitions": list(map(_partition_object, topic.partitions)),
+                }
+                for topic in self._topics
+            ],
+            "groups": _group_objects(self.copy.offsets.groups),
+            "shareGroups": _group_objects(self.copy.offsets.share_groups),
+            "skipped": [{"topic": label, "why": why} for label, why in self.copy.topics.skipped],
+            "access": self._access_object() if self.is_done and self._source.access_record else None,
+            "exactlyOnce": self.exactly_once,
+            "notes": self.notes,
+            "warnings": self.warnings,
+            "progress": asdict(self.copy.progress) if self.is_done else None,
+        }
+
+    def lines(self) -> Iterator[str]:
+        """Yield the text output of `tier restore`, after its first line."""
+        offsets, progress, access = self.copy.offsets, self.copy.progress, self.access
+        for columns, rows in (
+            (_PARTITION_COLUMNS, list(map(_partition_row, self._partitions))),
+            (("GROUP", *_GROUP_COLUMNS), [group.values() for group in _group_objects(offsets.groups)]),
+            (
+                ("SHARE-GROUP", *_GROUP_COLUMNS),
+                [group.values() for group in _group_objects(offsets.share_groups)],
+            ),
+        ):
+            if rows:
+                yield from ("", format_table(columns, [list(map(str, row)) for row in rows]))
+        yield from ("", self._verdict, *self.notes)
+        if offsets.keys is None:
+            yield "the bucket has no group offsets"
+        for label, why in self.copy.topics.skipped:
+            yield f"{label}: {'stays deleted' if label in self._deleted else f'not restored, {why}'}"
+        if any(why == DELETED for _, why in self.copy.topics.skipped):
+            yield "--topic NAME-ID undeletes a topic that is not purged yet; --include-deleted, all whose names are free"
+        yield from (f"warning: {warning}" for warning in self.warnings)
+        if any(access):
+            counts = f"{plural(access.acls, 'ACL')}, {plural(access.quotas, 'quota')} and {plural(access.users, 'user')}"
+            yield f"{counts} that Kafka clients had created"
+        if self.is_done:
+            yield (
+                f"{plural(progress.objects, 'segment')}, {size(progress.bytes)}; {progress.objects_kept} of them were "
+                f"there already, {progress.objects_repaired} were damaged and copied again"
+            )
+
+
+def _ends(partition: PartitionPlan) -> dict[str, int]:
+    return {
+        "partition": partition.keys.partition,
+        "endOffset": partition.manifest.end_offset,
+        "highWatermark": partition.former_high_watermark,
+    }
+
+
+def _partition_object(partition: PartitionPlan) -> dict[str, int]:
+    return _ends(partition) | {
+        "startOffset": partition.manifest.log_start,
+        "gap": partition.gap,
+        "objectBytes": partition.object_bytes,
+        "segments": len(partition.copies),
+        "leaderEpoch": partition.leader_epoch,
+    }
+
+
+def _partition_row(partition: PartitionPlan) -> Iterable[object]:
+    keys, manifest, high_watermark = partition.keys, partition.manifest, partition.former_high_watermark
+    gap = (high_watermark, partition.gap) if high_watermark >= 0 else ("-", "unknown")
+    return (
+        keys.topic,
+        keys.partition,
+        manifest.log_start,
+        manifest.end_offset,
+        *gap,
+        size(partition.object_bytes),
+    )
+
+
+def _group_objects(groups: Iterable[GroupReport]) -> list[dict[str, Any]]:
+    return [
+        {
+            "group": group.group,
+            "offsets": group.restored,
+            "movedBack": group.clamped,
+            "leftOut": group.left_out,
+        }
+        for group in groups
+    ]

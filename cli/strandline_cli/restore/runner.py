@@ -16,18 +16,9 @@ from typing import Any
 from uuid import UUID
 
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
-    ALL_BROKERS,
-    ANNOTATION_RESTORED_FROM,
-    CLUSTER,
-    CLUSTER_STATE,
-    Cluster,
-    ClusterState,
-    cluster_state_name,
-)
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, cluster_state_name
 from strandline_broker.cluster.restore_status import (
     ANNOTATION_RESTORE,
-    ANNOTATION_RESTORED_AT,
     NEVER,
     BootstrapSpec,
     RestorePhase,
@@ -41,27 +32,23 @@ from strandline_broker.cluster.store import (
     StoreError,
     Unavailable,
 )
-from strandline_broker.cluster.topic_config import InvalidTopicConfig
-from strandline_cli.commands.tier_restore import RestoredObjects, make_objects
-from strandline_cli.restore import objects
-from strandline_cli.restore.access import first_producer_id_block, restore_access
 from strandline_cli.restore.copy import Copy, SourceChangedError
-from strandline_cli.restore.report import progress_fields, report
+from strandline_cli.restore.objects import unstarted_partition_sets
+from strandline_cli.restore.procedure import Restore, Target
+from strandline_cli.restore.report import progress_fields
 from strandline_cli.restore.source import (
     StalledError,
     choose_source,
     identity_of,
     nothing_found,
     passed_over,
+    source_of,
 )
 from strandline_operator.validation.quantity import format_time, size
-from strandline_operator.validation.schema import ManifestError
-from strandline_tiered.cluster_catalog import read_clusters, register_restore
-from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.lineage import StoredCluster, superseded_by_restore
-from strandline_tiered.newest_objects import delete_all
+from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
+from strandline_tiered.open_store import open_bucket
+from strandline_tiered.restore_plan import Choice
 
 logger = logging.getLogger(__name__)
 
@@ -87,6 +74,25 @@ class Platform:
     now_ms: Callable[[], int]
     has_users: Callable[[Cluster], bool] = lambda _: True
     has_authorizer: bool = False
+
+
+@contextlib.asynccontextmanager
+async def open_source(
+    source: Mapping[str, Any], *, credentials_directory: str | None, ca_file: str | None
+) -> AsyncIterator[ObjectStore]:
+    """Yield the bucket that `spec.bootstrap.source` names."""
+    bucket = open_bucket(
+        f"s3://{source['bucket']}/{source.get('prefix', '')}".rstrip("/"),
+        endpoint_url=source.get("endpointUrl"),
+        region=source.get("region"),
+        path_style=source.get("pathStyle"),
+        ca_file=ca_file,
+        credentials_directory=credentials_directory,
+    )
+    try:
+        yield bucket.store
+    finally:
+        await bucket.store.close()
 
 
 async def run_restore(platform: Platform, cluster_name: str) -> None:
@@ -160,82 +166,55 @@ class Attempt:
 
     async def _choose_and_restore(self) -> None:
         bucket, own_id = self._platform.bucket, UUID(self._state.cluster_id)
-        await objects.unstarted_partition_sets(self._store, self._cluster.name)
+        await unstarted_partition_sets(self._store, self._cluster.name)
         own_bucket = [one for one in await read_clusters(bucket) if one.cluster_id != own_id]
         async with contextlib.AsyncExitStack() as stack:
             source_bucket, clusters = bucket, own_bucket
             if self._spec.source is not None:
                 source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
                 clusters = [one for one in await read_clusters(source_bucket) if one.cluster_id != own_id]
-            source = choose_source(self._cluster, clusters, self._status.source_cluster_id)
-            if source is None:
+            chosen = choose_source(self._cluster, clusters, self._status.source_cluster_id)
+            if chosen is None:
                 await self._check_spec_unchanged()
                 message = f"started empty, because {nothing_found(self._cluster, clusters)}"
                 await self._write(RestorePhase.SKIPPED, message=message)
                 return
-            self._check_authorization(self._cluster, source)
-            attempt = int(self._kept["attempt"] or 0) + 1
             copy = Copy(
+                source_of(source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None),
                 bucket,
-                source_bucket,
-                source_id=source.cluster_id,
-                target_id=own_id,
-                attempt=attempt,
+                own_id,
+                # The manifest stays in Git, so it may skip a topic that a later source no longer has.
+                choice=Choice(left_out=self._spec.skip_topics),
+                attempt=int(self._kept["attempt"] or 0) + 1,
                 started_at_ms=self._started_at_ms,
             )
-            try:
-                await copy.prepare(self._spec.skip_topics)
-                self._make_objects(self._cluster, source, copy)  # An invalid topic stalls before the copy.
-                await self._begin(source, attempt, own_bucket)
-                async with self._reporting_progress(source, copy):
-                    await copy.run()
-                await self._complete(source, copy, [*passed_over(self._cluster, source, own_bucket)])
-            except (FormatError, ManifestError, InvalidTopicConfig) as error:
-                raise copy.damaged(str(error)) from error
+            restore = Restore(copy, self._target(self._cluster))
+            await restore.prepare()
+            await self._begin(copy)
+            async with self._reporting_progress(copy):
+                await restore.copy_objects()
+            await self._complete(restore, [*passed_over(self._cluster, chosen, own_bucket)])
 
     async def _check_spec_unchanged(self) -> None:
         """Raise Conflict if the user has corrected the spec, because an empty start cannot be undone."""
         if (await self._store.get(CLUSTER, self._cluster.name))["spec"] != self._cluster.spec:
             raise Conflict(CLUSTER, self._cluster.name, ())
 
-    def _check_authorization(self, cluster: Cluster, source: StoredCluster) -> None:
-        if (
-            _contents_of(source).authorization
-            and cluster.authorization is None
-            and not self._platform.has_authorizer
-        ):
-            raise StalledError(
-                "AuthorizationRequired",
-                f"cluster {source.cluster_id} had authorization enabled, and this Cluster would serve its records to every "
-                "client. Add spec.authorization",
-            )
+    def _target(self, cluster: Cluster) -> Target:
+        has_users, has_authorizer = self._platform.has_users(cluster), self._platform.has_authorizer
+        return Target(self._store, *identity_of(cluster), cluster, None, has_users, has_authorizer)
 
-    def _make_objects(self, cluster: Cluster, source: StoredCluster, copy: Copy) -> RestoredObjects:
-        return make_objects(
-            copy.topics.topics,
-            copy.offsets,
-            source=source.cluster_id,
-            cluster=cluster.name,
-            brokers=cluster.replicas,
-            cluster_config=cluster.config,
-        )
-
-    async def _begin(self, source: StoredCluster, attempt: int, own_bucket: Sequence[StoredCluster]) -> None:
-        """Fence earlier attempts, pin the source, and mark the new cluster as incomplete in the bucket."""
+    async def _begin(self, copy: Copy) -> None:
+        """Fence earlier attempts, and pin the source."""
         self._kept = {
-            "attempt": attempt,
-            "sourceClusterId": str(source.cluster_id),
+            "attempt": copy.attempt,
+            "sourceClusterId": str(copy.source.cluster_id),
             "startTime": self._kept["startTime"] or format_time(self._started_at_ms),
         }
-        await self._write(RestorePhase.RESTORING, message=f"copying cluster {source.cluster_id}")
-        identity = identity_of(self._cluster)
-        supersedes = superseded_by_restore(own_bucket, identity, source.cluster_id)
-        lineage = Lineage(source.cluster_id, self._started_at_ms, supersedes)
-        record = ClusterRecord(UUID(self._state.cluster_id), *identity, self._started_at_ms, lineage=lineage)
-        await register_restore(self._platform.bucket, record, attempt)
+        await self._write(RestorePhase.RESTORING, message=f"copying cluster {copy.source.cluster_id}")
 
     @contextlib.asynccontextmanager
-    async def _reporting_progress(self, source: StoredCluster, copy: Copy) -> AsyncIterator[None]:
+    async def _reporting_progress(self, copy: Copy) -> AsyncIterator[None]:
         done = asyncio.Event()
 
         async def report_progress() -> None:
@@ -244,7 +223,8 @@ class Attempt:
                     await asyncio.wait_for(done.wait(), PROGRESS_INTERVAL_S)
                 except TimeoutError:
                     progress = copy.progress
-                    message = f"copying cluster {source.cluster_id}: {size(progress.bytes)} of {size(progress.bytes_total)}"
+                    copied = f"{size(progress.bytes)} of {size(progress.bytes_total)}"
+                    message = f"copying cluster {copy.source.cluster_id}: {copied}"
                     try:
                         await self._write(
                             RestorePhase.RESTORING, message=message, progress=progress_fields(progress)
@@ -260,42 +240,23 @@ class Attempt:
             done.set()
             await task
 
-    async def _complete(self, source: StoredCluster, copy: Copy, warnings: Sequence[str]) -> None:
+    async def _complete(self, restore: Restore, warnings: Sequence[str]) -> None:
         """Create the cluster's objects, and then let its brokers start."""
-        store, contents = self._store, _contents_of(source)
+        # This write shows that no later attempt had begun when the keys to delete were listed.
+        progress = progress_fields(restore.copy.progress)
+        await self._write(RestorePhase.RESTORING, message="creating topics", progress=progress)
+        restore.check_target(self._target((await _read(self._store, self._cluster.name))[0]))
+        await restore.create_objects()
+        cluster, state = await _read(self._store, self._cluster.name)
+        restore.check_target(self._target(cluster))
+        now_ms, report = self._platform.now_ms(), restore.report()
+        report.warnings[:0] = warnings
         await self._write(
-            RestorePhase.RESTORING, message="creating topics", progress=progress_fields(copy.progress)
+            RestorePhase.COMPLETED,
+            restore.state_operations(state, now_ms),
+            completionTime=format_time(now_ms),
+            **report.status_fields(),
         )
-        # That write shows that no later attempt had begun when these keys were listed.
-        await delete_all(self._platform.bucket, copy.leftovers)
-        cluster, _ = await _read(store, self._cluster.name)
-        is_own_bucket = self._spec.source is None
-        with_credentials = is_own_bucket and self._platform.has_users(cluster)
-        access = await restore_access(store, cluster.name, contents, with_credentials=with_credentials)
-        made = self._make_objects(cluster, source, copy)
-        await objects.replace_partition_sets(store, cluster.name, made.partition_sets)
-        await objects.create_missing_topics(
-            store, cluster.name, made.topics, frozenset(contents.client_topics)
-        )
-        self._check_authorization((await _read(store, cluster.name))[0], source)
-        now_ms = self._platform.now_ms()
-        block = max(first_producer_id_block(source.record, now_ms), self._state.next_producer_id_block)
-        # Broker defaults such as throttles belong to the source's hardware, so a copy elsewhere does not get them.
-        defaults = (
-            {ALL_BROKERS: dict(contents.broker_defaults)}
-            if contents.broker_defaults and is_own_bucket
-            else {}
-        )
-        values: dict[tuple[str, ...], object] = {
-            ("metadata", "annotations", ANNOTATION_RESTORED_FROM): str(source.cluster_id),
-            ("metadata", "annotations", ANNOTATION_RESTORED_AT): format_time(now_ms),
-            ("spec", "nextProducerIdBlock"): block,
-            ("spec", "brokerConfigs"): defaults,
-            ("spec", "groupConfigs"): contents.group_configs,
-        }
-        operations = [{"op": "add", "path": pointer(*path), "value": value} for path, value in values.items()]
-        fields = report(source, copy, access, warnings)
-        await self._write(RestorePhase.COMPLETED, operations, completionTime=format_time(now_ms), **fields)
 
     async def _stall(self, reason: str, message: str) -> None:
         await self._write(RestorePhase.STALLED, reason=reason, message=message)
@@ -314,7 +275,3 @@ class Attempt:
         )
         self._status = status
         logger.info("%s: %s", phase, message)
-
-
-def _contents_of(source: StoredCluster) -> Contents:
-    return (source.record.contents if source.record is not None else None) or Contents()

@@ -1,23 +1,80 @@
-"""Decides which cluster a `spec.bootstrap` restores, and explains a choice that only the user can make. Pure."""
+"""Decides which cluster and which access state are restored, and explains a choice that only the user can make. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from uuid import UUID
 
 from strandline_broker.cluster.model import Cluster
 from strandline_broker.cluster.restore_status import REQUIRED, BootstrapSpec
 from strandline_operator.validation.quantity import format_time
-from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, predecessor
+from strandline_tiered.cluster_record import ClusterRecord, Contents
+from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, access_origin, predecessor
+from strandline_tiered.object_store import ObjectStore
 
 _MAX_LISTED = 10
 
 
 class StalledError(Exception):
-    """The restore cannot continue until a user acts. The message includes the next step."""
+    """The restore cannot continue until a user acts. `advice` is a next step that applies only to `spec.bootstrap`."""
 
-    def __init__(self, reason: str, message: str) -> None:
-        super().__init__(message)
-        self.reason = reason
+    def __init__(self, reason: str, problem: str, advice: str = "") -> None:
+        super().__init__(f"{problem}. {advice}" if advice else problem)
+        self.reason, self.problem, self.advice = reason, problem, advice
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The cluster to restore. `is_elsewhere` means that `bucket` is not the new cluster's.
+
+    `access_record` has its access state, and is None if a release without cluster records wrote the cluster.
+    """
+
+    bucket: ObjectStore
+    stored: StoredCluster
+    access_record: ClusterRecord | None
+    is_elsewhere: bool = False
+
+    @property
+    def cluster_id(self) -> UUID:
+        """The cluster's id."""
+        return self.stored.cluster_id
+
+    @property
+    def contents(self) -> Contents:
+        """The access state and the settings that Kafka clients created."""
+        return (self.access_record.contents if self.access_record else None) or Contents()
+
+    def damaged(self, problem: str) -> StalledError:
+        """Return the error for a topic that cannot be restored."""
+        verify = f"`strandline tier verify --cluster {self.cluster_id}` shows all damage"
+        advice = f"Recover the objects, or list the topic in spec.bootstrap.skipTopics; {verify}"
+        return StalledError("Damaged", problem, advice)
+
+
+def source_of(
+    bucket: ObjectStore,
+    chosen: StoredCluster,
+    clusters: Sequence[StoredCluster],
+    *,
+    is_elsewhere: bool = False,
+) -> Source:
+    """Find a cluster's access state. Raises StalledError if it is lost, because unknown ACLs are not the same as none."""
+    origin = access_origin(chosen, clusters)
+    if origin is None:
+        raise StalledError(
+            "Damaged",
+            f"the ACLs of cluster {describe(chosen)} are unknown, because it never recorded them and its source is not in "
+            f"this bucket. Restore that source, or delete {chosen.cluster_id}/cluster/ to restore the cluster without ACLs",
+        )
+    if origin.damage:
+        raise StalledError(
+            "Damaged",
+            f"the record of cluster {origin.cluster_id} is unreadable, so the ACLs are unknown: {origin.damage}. Recover "
+            "that object, or delete it to restore the cluster without ACLs",
+        )
+    return Source(bucket, chosen, origin.record, is_elsewhere)
 
 
 def identity_of(cluster: Cluster) -> tuple[str, str]:
@@ -38,13 +95,7 @@ def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: s
             f"or start over: delete the Cluster, then its ClusterState, PartitionSets and AccessRules, and apply it again",
         )
     wanted = pinned or spec.cluster_id
-    chosen = _by_id(clusters, wanted) if wanted else _by_name(cluster, spec, clusters)
-    if chosen is not None and chosen.damage:
-        raise StalledError(
-            "Damaged",
-            f"the record of cluster {chosen.cluster_id} is unreadable, so its ACLs are unknown: {chosen.damage}. Recover "
-            "that object, or delete it to restore the cluster without ACLs",
-        )
+    chosen = find_by_id(clusters, wanted) if wanted else _by_name(cluster, spec, clusters)
     if chosen is None and spec.from_bucket == REQUIRED:
         raise StalledError(
             "NotFound",
@@ -54,14 +105,15 @@ def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: s
     return chosen
 
 
-def _by_id(clusters: Sequence[StoredCluster], wanted: str) -> StoredCluster:
-    chosen = next((one for one in clusters if str(one.cluster_id) == wanted), None)
-    if chosen is None or not chosen.is_complete:
+def find_by_id(clusters: Sequence[StoredCluster], wanted: str) -> StoredCluster:
+    """Return the cluster with this id, unless it is an unfinished copy. Raises StalledError."""
+    chosen = next((cluster for cluster in clusters if str(cluster.cluster_id) == wanted), None)
+    if chosen is None or not (chosen.is_complete or (chosen.record and chosen.record.contents)):
         what = "is not in the bucket" if chosen is None else "is an unfinished restore"
         raise StalledError(
             "NotFound",
-            f"cluster {wanted} {what}; check spec.bootstrap.clusterId, the bucket and the prefix. "
-            f"The bucket has {_listed(clusters) or 'no cluster'}",
+            f"cluster {wanted} {what}. The bucket has {_listed(clusters) or 'no cluster'}",
+            "Check spec.bootstrap.clusterId, the bucket and the prefix",
         )
     return chosen
 
@@ -123,7 +175,7 @@ def describe(cluster: StoredCluster) -> str:
     if record.lineage is not None:
         facts.append(f"restored from {record.lineage.restored_from}")
     if not cluster.is_complete:
-        facts.append("unfinished")
+        facts.append("never started" if record.contents else "unfinished")
     elif record.deleted_at_ms is not None:
         facts.append(f"deleted at {format_time(record.deleted_at_ms)}")
     else:

@@ -112,6 +112,11 @@ class DataDir:
         """Return the file that receives the broker's output."""
         return self.broker_dir(broker_id) / "broker.log"
 
+    def any_broker_volume(self) -> Path | None:
+        """Return the directory of any broker that has run, or None."""
+        directories = map(self.broker_dir, self.broker_ids())
+        return next((path for path in directories if (path / "data" / "meta.json").exists()), None)
+
     def broker_ids(self) -> list[int]:
         """Return the sorted ids of the brokers that have a directory."""
         names = (path.name.removeprefix("broker-") for path in self.path.glob("broker-*"))

@@ -1,6 +1,6 @@
 """The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.7). Pure.
 
-`cli.bootstrap` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
+`strandline_cli.restore` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
 """
 
 from __future__ import annotations

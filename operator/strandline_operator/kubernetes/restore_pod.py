@@ -37,6 +37,7 @@ def restore_children(blueprint: Blueprint, *, with_pod: bool) -> list[Object]:
     role = next(obj for obj in children if obj["kind"] == "Role")
     resources = ["accessrules", "partitionsets", "topics"]
     role["rules"].append({"apiGroups": [GROUP], "resources": resources, "verbs": ["create", "delete"]})
+    role["rules"].append({"apiGroups": [GROUP], "resources": ["topics"], "verbs": ["patch"]})
     return [*children, _stateful_set(blueprint)]
 
 

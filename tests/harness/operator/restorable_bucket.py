@@ -15,6 +15,7 @@ from tests.harness.tiered.bucket_support import (
     put_topic,
 )
 
+from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import TopicKeys
 
@@ -35,3 +36,16 @@ def fill_bucket(tmp_path: Path) -> Path:
 
     asyncio.run(fill())
     return tmp_path / "bucket"
+
+
+def stored_objects(data_dir: Path, kind: str) -> list[dict]:
+    """Return the objects that a restore has created in a data directory."""
+
+    async def read() -> list[dict]:
+        store = SqliteStore(data_dir / "cluster.db")
+        try:
+            return (await store.list(kind))[0]
+        finally:
+            await store.close()
+
+    return asyncio.run(read())

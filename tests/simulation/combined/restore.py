@@ -28,7 +28,7 @@ from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partiti
 from strandline_broker.log.transactions import decode_aborted
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.commands.tier_restore import make_objects, tiers
+from strandline_cli.restore.objects import make_objects, tiers
 from strandline_tiered.keys import SegmentName, parse_key
 from strandline_tiered.object_store import PartsSource
 from strandline_tiered.offsets_snapshot import decode_offsets

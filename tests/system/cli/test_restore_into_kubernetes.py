@@ -20,7 +20,7 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_cli.commands.tier_bucket import BucketChoice
-from strandline_cli.commands.tier_restore import RestoreOptions, kubernetes_target
+from strandline_cli.commands.tier_restore import RestoreOptions, in_kubernetes
 from strandline_cli.commands.tier_restore import restore as carry_out
 from strandline_tiered.restore_plan import Choice
 
@@ -40,22 +40,20 @@ def test_into_kubernetes_before_and_after_the_cluster_is_applied(
             monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
             choice = BucketChoice(str(bucket), None, None, tmp_path)
             options = RestoreOptions(OLD, Choice(), None, dry_run=False, deep=True)
-            first = await carry_out(choice, lambda: kubernetes_target(NAMESPACE, "demo"), options)
-            async with kubernetes_target(NAMESPACE, "demo") as target:
-                assert target.store is not None
+            _, first = await carry_out(choice, lambda: in_kubernetes(NAMESPACE, "demo"), options)
+            async with in_kubernetes(NAMESPACE, "demo") as target:
                 spec = {"replicas": 5, "config": {"offsets.topic.replication.factor": "2"}}
                 await target.store.create(CLUSTER, new_object(CLUSTER, "demo", spec))
                 (state,) = (await target.store.list(CLUSTER_STATE))[0]
-                assert state["spec"]["clusterId"] == str(first.cluster_id)
+                assert state["spec"]["clusterId"] == str(first.copy.target_id)
                 made = list(map(PartitionSet.from_object, (await target.store.list(PARTITION_SET))[0]))
                 assert {one.cluster for one in made} == {"demo"}
                 assert {len(partition.replicas) for one in made for partition in one.partitions} == {3}
                 for one in made:
                     await target.store.delete_if(PARTITION_SET, one.name, uid=one.uid)
-            second = await carry_out(choice, lambda: kubernetes_target(NAMESPACE, "demo"), options)
-            assert second.cluster_id == first.cluster_id
-            async with kubernetes_target(NAMESPACE, "demo") as target:
-                assert target.store is not None
+            _, second = await carry_out(choice, lambda: in_kubernetes(NAMESPACE, "demo"), options)
+            assert second.copy.target_id == first.copy.target_id
+            async with in_kubernetes(NAMESPACE, "demo") as target:
                 made = list(map(PartitionSet.from_object, (await target.store.list(PARTITION_SET))[0]))
                 factors = {one.topic_name: len(one.partitions[0].replicas) for one in made}
                 assert factors == {"orders": 3, "__consumer_offsets": 2}

@@ -8,10 +8,11 @@ from uuid import UUID
 import pytest
 from tests.harness.cluster.fake_api_server import NAMESPACE
 from tests.harness.commands import invoke
+from tests.harness.operator.restorable_bucket import stored_objects
 from tests.harness.operator.stored_cluster import StoredCluster
 from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_topic
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, TOPIC
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, PARTITION_SET, TOPIC
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_cli.dev.processes import read_stored
 from strandline_cli.store.layout import DataDir
@@ -56,7 +57,8 @@ def test_deleted_topics_are_restored_on_request(restore, tmp_path, options, ends
     # Without --bucket, the command uses the bucket that the restore recorded.
     listing = invoke("tier", "ls", "--data-dir", tmp_path / "new", "--cluster", report["clusterId"], "--json")
     (cluster,) = json.loads(listing.stdout)["clusters"]
-    assert {one["topic"]: one["manifest"]["deletedAtMs"] for one in cluster["topics"]} == dict.fromkeys(ends)
+    live = [one["topic"] for one in cluster["topics"] if one["manifest"]["deletedAtMs"] is None]
+    assert sorted(live) == sorted(ends)
 
 
 @pytest.mark.parametrize(
@@ -81,6 +83,17 @@ def test_topics_and_dev_fit_the_number_of_brokers(restore, tmp_path, brokers, re
     )
     assert (topic["spec"]["replicas"], topic["spec"]["config"]["min.insync.replicas"]) == (replicas, minimum)
     assert read_stored(DataDir(tmp_path / "new"), None).brokers == brokers
+
+
+def test_a_second_run_undeletes_a_topic_that_the_first_left_deleted(restore, tmp_path):
+    def deleting():
+        sets = stored_objects(tmp_path / "new", PARTITION_SET)
+        return sorted(obj["spec"]["topicName"] for obj in sets if obj["spec"].get("deleting"))
+
+    assert "2 topics came back deleted" in restore().stdout
+    assert deleting() == ["deleted", "orders"]
+    assert restore("--include-deleted").exit_code == 0
+    assert deleting() == ["orders"]
 
 
 def test_the_advice_for_a_used_directory_works_and_deletes_nothing(restore, tmp_path):
@@ -117,7 +130,7 @@ def test_a_closed_cluster_comes_back_closed_with_its_acls(restore, tmp_path):
     )
     bucket = DirectoryStore(tmp_path / "bucket")
     asyncio.run(bucket.put(RecordName(1, 1).key(OLD), (encode_record(record),)))
-    assert "these users need a new password: bob" in restore().stdout
+    assert "set a new password for 1 user: bob" in restore().stdout
 
     async def check():
         store = SqliteStore(DataDir(tmp_path / "new").store_file)

@@ -1,0 +1,175 @@
+"""The restore of one cluster, which `tier restore` and `spec.bootstrap` both run (design 7.7).
+
+    prepare          checks the target and the source, and plans; writes nothing
+    copy_objects     marks the new cluster as incomplete in the bucket, and copies the records and offsets
+    create_objects   records the access state in the bucket, and then creates the ACLs, PartitionSets and Topics
+
+The caller also applies `state_operations` to the ClusterState before any broker can serve the PartitionSets. A run that
+is interrupted anywhere is repeated from the start as a later attempt, which keeps the segments that were copied.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from uuid import UUID
+
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import ALL_BROKERS, ANNOTATION_RESTORED_FROM, Cluster, ClusterState
+from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, ANNOTATION_RESTORED_AT
+from strandline_broker.cluster.store import ClusterStore, Operation
+from strandline_broker.cluster.topic_config import InvalidTopicConfig
+from strandline_cli.restore import access, objects
+from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.report import Report
+from strandline_cli.restore.source import StalledError
+from strandline_operator.validation.quantity import format_time
+from strandline_operator.validation.schema import ManifestError
+from strandline_tiered.cluster_catalog import read_clusters, register_restore
+from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.lineage import superseded_by_restore
+from strandline_tiered.newest_objects import delete_all
+
+DEFAULT_BROKERS = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The new cluster. `cluster` is None if the Cluster does not exist yet, and `brokers` overrides its size.
+
+    `has_users` is whether it can store passwords. `has_authorizer` is whether broker settings enable authorization.
+    """
+
+    store: ClusterStore
+    namespace: str
+    name: str
+    cluster: Cluster | None
+    brokers: int | None = None
+    has_users: bool = True
+    has_authorizer: bool = False
+
+    @property
+    def has_authorization(self) -> bool:
+        """Whether its brokers will enforce ACLs."""
+        return self.has_authorizer or (self.cluster is not None and self.cluster.authorization is not None)
+
+
+class Restore:
+    """One attempt. Its steps raise StalledError, SourceChangedError, ObjectStoreError and StoreError."""
+
+    def __init__(self, copy: Copy, target: Target) -> None:
+        self.copy = copy
+        self._source = copy.source
+        self._target = target
+        self._supersedes: tuple[UUID, ...] = ()
+
+    async def prepare(self) -> None:
+        """Check everything that can be checked before the copy."""
+        self.check_target(self._target)
+        await self.copy.prepare()
+        self.planned_objects()
+        self._contents()
+
+    def check_target(self, target: Target) -> None:
+        """Use the target as it is now. Raise StalledError if it lacks the authorization that protected the records."""
+        self._target = target
+        if (
+            self._source.contents.authorization
+            and target.cluster is not None
+            and not target.has_authorization
+        ):
+            raise StalledError(
+                "AuthorizationRequired",
+                f"cluster {self._source.cluster_id} had authorization enabled, and this Cluster would serve its records to "
+                "every client. Add spec.authorization",
+            )
+
+    @property
+    def brokers(self) -> int:
+        """The number of brokers that get the replicas."""
+        target, factors = self._target, [topic.manifest.replicas for topic in self.copy.topics.topics]
+        return target.brokers or (
+            target.cluster.replicas if target.cluster else max([DEFAULT_BROKERS, *factors])
+        )
+
+    def planned_objects(self) -> objects.RestoredObjects:
+        """Return the PartitionSets and Topics of the current plan."""
+        target, plan = self._target, self.copy.topics
+        try:
+            return objects.make_objects(
+                (*plan.topics, *plan.deleted),
+                self.copy.offsets,
+                source=self._source.cluster_id,
+                cluster=target.name,
+                brokers=self.brokers,
+                cluster_config=target.cluster.config if target.cluster else None,
+                client_topics=frozenset(self._source.contents.client_topics),
+                now_ms=self.copy.started_at_ms,
+            )
+        except (ManifestError, InvalidTopicConfig) as error:
+            raise self._source.damaged(f"the new cluster cannot have such a topic: {error}") from error
+
+    def _contents(self) -> Contents:
+        target = self._target
+        try:
+            return access.inherited_contents(self._source, target.name, has_users=target.has_users)
+        except FormatError as error:
+            raise self._source.damaged(str(error)) from error
+
+    async def copy_objects(self) -> None:
+        """Record the lineage, so that the unfinished copy is never restored, and copy."""
+        target, copy = self._target, self.copy
+        others = [found for found in await read_clusters(copy.bucket) if found.cluster_id != copy.target_id]
+        self._supersedes = superseded_by_restore(
+            others, (target.namespace, target.name), self._source.cluster_id
+        )
+        await register_restore(copy.bucket, self._record(), copy.attempt)
+        await copy.run()
+
+    def _record(self) -> ClusterRecord:
+        target, started_at_ms = self._target, self.copy.started_at_ms
+        return ClusterRecord(
+            self.copy.target_id,
+            target.namespace,
+            target.name,
+            started_at_ms,
+            lineage=Lineage(self._source.cluster_id, started_at_ms, self._supersedes),
+            next_producer_id_block=access.first_producer_id_block(self._source, started_at_ms),
+        )
+
+    async def create_objects(self) -> None:
+        """Delete what only earlier attempts wanted, and create the cluster's objects. No later attempt may have begun."""
+        target, copy, contents = self._target, self.copy, self._contents()
+        await delete_all(copy.bucket, copy.leftovers)
+        # The new cluster may be lost between its first claim and its first record, and is then restored from this record.
+        tiering = (target.cluster.spec.get("tiering") if target.cluster else None) or {}
+        recorded = replace(
+            contents,
+            authorization=contents.authorization or target.has_authorization,
+            credentials=contents.credentials if tiering.get("scramCredentials") == "Include" else {},
+        )
+        await register_restore(copy.bucket, replace(self._record(), contents=recorded), copy.attempt)
+        await access.restore_access(target.store, target.name, contents)
+        planned = self.planned_objects()
+        await objects.replace_partition_sets(target.store, target.name, planned.partition_sets)
+        await objects.create_missing_topics(target.store, target.name, planned.topics)
+
+    def state_operations(self, state: ClusterState, now_ms: int) -> list[Operation]:
+        """Return the changes to the ClusterState: the origin, the producer ids, and the settings that clients made."""
+        contents = self._contents()
+        defaults = {ALL_BROKERS: contents.broker_defaults} if contents.broker_defaults else {}
+        block = access.first_producer_id_block(self._source, now_ms)
+        values: dict[tuple[str, ...], object] = {
+            ("metadata", "annotations", ANNOTATION_RESTORED_FROM): str(self._source.cluster_id),
+            ("metadata", "annotations", ANNOTATION_RESTORED_AT): format_time(now_ms),
+            ("spec", "nextProducerIdBlock"): max(block, state.next_producer_id_block),
+            ("spec", "brokerConfigs"): {**state.broker_configs, **defaults},
+            ("spec", "groupConfigs"): {**state.group_configs, **contents.group_configs},
+        }
+        if contents.authorization:
+            values["metadata", "annotations", ANNOTATION_NEEDS_AUTHORIZATION] = "true"
+        return [{"op": "add", "path": pointer(*path), "value": value} for path, value in values.items()]
+
+    def report(self, *, is_done: bool = True) -> Report:
+        """Return what was restored, or what would be."""
+        return Report(self.copy, access.count(self._contents()), self.brokers, is_done)
