@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.harness.search import sample
-from tests.model import configurations, leaving, replacing, tiering_configurations, transactions
+from tests.model import configurations, leaving, points, replacing, tiering_configurations, transactions
 from tests.model.catalog import FOUND, name_of
 from tests.model.checker import System, explore
 from tests.model.settings import Switches
@@ -28,6 +28,10 @@ def small_replacing(number: int) -> System:
     return replacing.World(replacing.WORLDS[number])
 
 
+def small_points(number: int) -> System:
+    return points.World(points.WORLDS[number], points.Switches())
+
+
 def small_leaving(_: int) -> System:
     return leaving.World(leaving.Switches())
 
@@ -39,6 +43,7 @@ def small_transactions(number: int) -> System:
 SMALL = [
     (small_leaving, 0),
     (small_replacing, 0),
+    (small_points, 0),
     *((small_transactions, number) for number in range(4)),
     *((small_replication, number) for number in range(len(configurations.SMALL))),
     *((small_tiering, number) for number in range(len(tiering_configurations.SMALL))),

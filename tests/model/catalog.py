@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.model import leaving, replacing, tiering_mutants, transactions
+from tests.model import leaving, points, replacing, tiering_mutants, transactions
 from tests.model.mutants import MUTANTS
 from tests.model.traces import AnyMutant
 
@@ -10,6 +10,7 @@ ALL: tuple[AnyMutant, ...] = (
     *MUTANTS,
     *tiering_mutants.MUTANTS,
     *replacing.MUTANTS,
+    *points.MUTANTS,
     *leaving.MUTANTS,
     *transactions.MUTANTS,
 )

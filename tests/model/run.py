@@ -10,12 +10,14 @@ import argparse
 import resource
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import astuple
 from functools import partial
 from typing import TypeAlias
 
 from tests.model import (
     configurations,
     leaving,
+    points,
     replacing,
     tiering_configurations,
     tiering_mutants,
@@ -40,6 +42,10 @@ TIERING_HEADER = (
 )
 REPLACING_HEADER = (
     "| records | elections | rewrites | cleanings | states | depth | seconds |\n|---|---|---|---|---|---|---|"
+)
+POINTS_HEADER = (
+    "| records | attempts | raises | elections | writer elections | withdrawals | scrubs | states | depth | seconds |\n"
+    "|---|---|---|---|---|---|---|---|---|---|"
 )
 LEAVING_HEADER = "| rounds | placements | restarts | states | depth | seconds |\n|---|---|---|---|---|---|"
 TRANSACTIONS_HEADER = (
@@ -132,6 +138,14 @@ def replacing_worlds() -> Worlds:
     ]
 
 
+def points_worlds() -> Worlds:
+    """Return the worlds of deletions and restore points."""
+    return [
+        (f"| {' | '.join(map(str, astuple(bounds)))} |", partial(points.World, bounds, points.Switches()))
+        for bounds in points.WORLDS
+    ]
+
+
 def leaving_worlds() -> Worlds:
     """Return the world of a broker that leaves."""
     bounds = f"| {leaving.ROUNDS - 1} | {leaving.PLACEMENTS} | {leaving.RESTARTS} |"
@@ -177,7 +191,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--part",
-        choices=("replication", "tiering", "replacing", "leaving", "transactions"),
+        choices=("replication", "tiering", "replacing", "points", "leaving", "transactions"),
         help="leave out the others",
     )
     parser.add_argument("--only", choices=("worlds", "mutants"), help="leave out the other half")
@@ -188,6 +202,7 @@ def main() -> int:
         "replication": (WORLDS_HEADER, replication_worlds(), MUTANTS),
         "tiering": (TIERING_HEADER, tiering_worlds(), tiering_mutants.MUTANTS),
         "replacing": (REPLACING_HEADER, replacing_worlds(), replacing.MUTANTS),
+        "points": (POINTS_HEADER, points_worlds(), points.MUTANTS),
         "leaving": (LEAVING_HEADER, leaving_worlds(), leaving.MUTANTS),
         "transactions": (TRANSACTIONS_HEADER, transaction_worlds(), transactions.MUTANTS),
     }

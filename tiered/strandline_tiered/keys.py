@@ -4,6 +4,8 @@ A key consists of a prefix, which identifies the topic or partition, and a name.
 between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
 
     <cluster id>/cluster/<epoch>-<sequence>.cluster
+    <cluster id>/points/<epoch>-<sequence>.point
+    <cluster id>/points/<epoch>-<sequence>/<broker id>.part
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
     <cluster id>/topics/<topic>-<topic id>/<partition>/manifests/<epoch>-<sequence>.manifest
@@ -46,6 +48,7 @@ _CLAIM_PATTERN = re.compile(r"manifests/(?P<epoch>[0-9]{10})\.claim")
 _OFFSETS_PATTERN = re.compile(rf"offsets/{_VERSIONED}\.offsets")
 _TOPIC_MANIFEST_PATTERN = re.compile(rf"topic/{_VERSIONED}\.topic")
 _RECORD_PATTERN = re.compile(rf"(?P<cluster>{_UUID})/cluster/{_VERSIONED}\.cluster")
+_POINT_PATTERN = re.compile(rf"{_UUID}/points/{_VERSIONED}(?:\.point|/(?:{_PARTITION})\.part)")
 _PREFIX_PATTERN = re.compile(
     rf"(?P<cluster>{_UUID})/topics/(?P<topic>{_TOPIC})-(?P<id>{_UUID})/(?:(?P<partition>{_PARTITION})/)?"
 )
@@ -121,6 +124,21 @@ class RecordName(NamedTuple):
     def key(self, cluster_id: UUID) -> str:
         """Return the key of this record of a cluster."""
         return f"{records_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}.cluster"
+
+
+class PointName(NamedTuple):
+    """A restore point, named like a cluster record. The greatest name is authoritative."""
+
+    epoch: int
+    sequence: int
+
+    def key(self, cluster_id: UUID) -> str:
+        """Return the key of this point of a cluster."""
+        return f"{points_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}.point"
+
+    def part_key(self, cluster_id: UUID, broker_id: int) -> str:
+        """Return the key of one broker's part of this point."""
+        return f"{points_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}/{broker_id}.part"
 
 
 Name: TypeAlias = SegmentName | PageName | ManifestName | ClaimName | OffsetsName
@@ -233,6 +251,18 @@ def parse_record_key(key: str) -> tuple[UUID, RecordName] | None:
     if match is None or (pair := _versioned(match)) is None:
         return None
     return UUID(match["cluster"]), RecordName(*pair)
+
+
+def points_prefix(cluster_id: UUID) -> str:
+    """Return the prefix of a cluster's restore points and their parts."""
+    return f"{cluster_id}/points/"
+
+
+def parse_point_key(key: str) -> PointName | None:
+    """Return the name of the restore point to which a point or part belongs, or None for any other key."""
+    match = _POINT_PATTERN.fullmatch(key)
+    pair = _versioned(match) if match is not None else None
+    return PointName(*pair) if pair is not None else None
 
 
 def parse_key(key: str) -> ParsedKey | None:

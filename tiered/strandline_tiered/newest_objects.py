@@ -26,6 +26,7 @@ from strandline_tiered.keys import (
     TOPIC_MANIFESTS,
     OffsetsName,
     PartitionKeys,
+    PointName,
     RecordName,
     TopicKeys,
     TopicManifestName,
@@ -50,7 +51,7 @@ RETAINED_VERSIONS = 2
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
 _MAX_ATTEMPTS = 5
-NameT = TypeVar("NameT", OffsetsName, RecordName, TopicManifestName)
+NameT = TypeVar("NameT", OffsetsName, PointName, RecordName, TopicManifestName)
 
 KEYS_LISTED_PER_TOPIC = 1000
 """Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""

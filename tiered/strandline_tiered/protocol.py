@@ -224,6 +224,7 @@ class Context:
 
     `max_uploads` limits the uploads that are running or waiting for earlier ones. See `spillable` for `tail_entries` and
     `page_entries`. `may_mark_compacted` is false while some broker cannot read the manifest of a compacted partition.
+    `deletable` holds the condemned objects that no restore point needs, and is None if points are off (design 7.8).
     """
 
     local: LocalLog
@@ -233,6 +234,7 @@ class Context:
     page_entries: int = PAGE_ENTRIES
     rules: Rules = RULES
     may_mark_compacted: bool = True
+    deletable: frozenset[Name] | None = None
 
 
 Step: TypeAlias = tuple[ArchiverState, tuple[Effect, ...]]
@@ -787,10 +789,15 @@ def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: C
 
 def _delete(state: ArchiverState, context: Context) -> Step:
     """Delete condemned objects, one request at a time."""
-    if state.deleting or not state.condemned:
+    deletable = context.deletable
+    if state.deleting or not state.condemned or deletable == frozenset():
         return state, ()
-    names = state.condemned[:MAX_DELETE]
-    return replace(state, deleting=names, condemned=state.condemned[len(names) :]), (Delete(names),)
+    names = tuple(name for name in state.condemned if deletable is None or name in deletable)[:MAX_DELETE]
+    if not names:
+        return state, ()
+    taken = set(names)
+    rest = tuple(name for name in state.condemned if name not in taken)
+    return replace(state, deleting=names, condemned=rest), (Delete(names),)
 
 
 def _scrub(state: ArchiverState, context: Context) -> Step:

@@ -30,6 +30,8 @@ from strandline_tiered.manifest_format import encode_manifest
 from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
 from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected
 from strandline_tiered.offsets_snapshot import encode_offsets
+from strandline_tiered.point_cut import Derivation
+from strandline_tiered.point_objects import derive
 from strandline_tiered.restore_plan import (
     FoundPartition,
     FoundTopic,
@@ -38,7 +40,7 @@ from strandline_tiered.restore_plan import (
     PartitionPlan,
     TopicPlan,
 )
-from strandline_tiered.segment_object import parse_tail
+from strandline_tiered.segment_object import Tail, build, parse_tail
 from strandline_tiered.spool import Spool
 from strandline_tiered.topic_manifest import TopicManifest, encode_topic_manifest
 from strandline_tiered.verify import READ_BYTES, MakeLogCheck, check_deeply, check_segment
@@ -278,7 +280,7 @@ class BucketRestore:
         entry, progress = planned.entry, self.progress
         is_reusable = present is not None and await self._copier.is_intact(plan.keys, entry, planned.target)
         if not is_reusable:
-            await self._copier.copy(plan.keys, entry, planned.source, planned.target)
+            await self._copier.copy(plan.keys, entry, planned.source, planned.target, planned.derivation)
         progress.objects += 1
         progress.bytes += entry.object_bytes
         progress.objects_kept += is_reusable
@@ -303,19 +305,28 @@ class SegmentCopier:
         self._server_copies = source is None
         self._spool = Spool()
 
-    async def copy(self, keys: PartitionKeys, entry: Entry, source: str, target: str) -> None:
-        """Copy the object of an entry of `keys`, and check the copy.
+    async def copy(
+        self,
+        keys: PartitionKeys,
+        entry: Entry,
+        source: str,
+        target: str,
+        derivation: Derivation | None = None,
+    ) -> None:
+        """Copy or derive the object of an entry of `keys`, and check the result.
 
         Raises FormatError if the source or the copy is corrupt. Also raises NoSuchObject, Rejected, Unavailable.
         """
-        if self._server_copies:
+        if derivation is not None:
+            await self._derive(derivation, source, target)
+        elif self._server_copies:
             try:
                 await self._store.copy(ObjectInfo(source, entry.object_bytes), target)
             except Rejected as rejected:
                 if rejected.reason not in _CANNOT_COPY:
                     raise
                 self._server_copies = False
-        if not self._server_copies:
+        if derivation is None and not self._server_copies:
             async with self._spool.file(entry.object_bytes) as file:
                 await self._fetch(entry, source, file)
                 await self._store.put(target, _FileSource(file, entry.object_bytes))
@@ -335,15 +346,28 @@ class SegmentCopier:
             return False
         return True
 
+    async def _derive(self, derivation: Derivation, source: str, target: str) -> None:
+        derived = await derive(self._source, source, derivation)
+        async with self._spool.file(derivation.source.log_bytes) as file:
+            await self._fetch_log(source, derived.source_tail, derived.entry.log_bytes, file)
+            await asyncio.to_thread(file.flush)
+            log = _FileSource(file, derived.entry.log_bytes)
+            await self._store.put(
+                target, await asyncio.to_thread(build, derived.info, log, derived.companions)
+            )
+
+    async def _fetch_log(self, source: str, tail: Tail, at_least_bytes: int, file: IO[bytes]) -> None:
+        """Download whole blocks from the start of an object's log, and verify their checksums. Raises FormatError."""
+        step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+        for start in range(0, at_least_bytes, step):
+            piece = await self._source.get(source, start, min(start + step, tail.footer.log_bytes))
+            tail.check(start, piece)
+            await asyncio.to_thread(file.write, piece)
+
     async def _fetch(self, entry: Entry, source: str, file: IO[bytes]) -> None:
         """Download an object to a file and verify its checksums. Raises FormatError."""
         tail_bytes = await self._source.get(source, entry.log_bytes, entry.object_bytes)
-        tail = parse_tail(tail_bytes, entry.object_bytes)
-        step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
-        for start in range(0, entry.log_bytes, step):
-            piece = await self._source.get(source, start, min(start + step, entry.log_bytes))
-            tail.check(start, piece)
-            await asyncio.to_thread(file.write, piece)
+        await self._fetch_log(source, parse_tail(tail_bytes, entry.object_bytes), entry.log_bytes, file)
         await asyncio.to_thread(file.write, tail_bytes)
         await asyncio.to_thread(file.flush)
 

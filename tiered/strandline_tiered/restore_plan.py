@@ -34,12 +34,14 @@ from strandline_tiered.keys import (
     OffsetsName,
     PageName,
     PartitionKeys,
+    SegmentName,
     TopicKeys,
     TopicManifestName,
 )
 from strandline_tiered.manifest import EntriesRemoved, Entry, Manifest, PageRef, Part, apply, empty_manifest
 from strandline_tiered.manifest_format import make_page
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.point_cut import Derivation
 from strandline_tiered.share_ranges import cut_ranges
 from strandline_tiered.topic_manifest import FINAL, TopicManifest
 
@@ -61,7 +63,8 @@ DEFAULT_PARTITIONS = 50
 class FoundPartition:
     """A partition found in the bucket, with its newest `manifest`, if any, and the entries of that manifest's `pages`.
 
-    `highest_epoch` is the highest leader epoch in any object name. `problem` describes an unreadable object.
+    `highest_epoch` is the highest leader epoch in any object name. `problem` describes an unreadable object. `derived`
+    has the objects of the manifest that a restore to a point must create from stored ones.
     """
 
     keys: PartitionKeys
@@ -70,6 +73,7 @@ class FoundPartition:
     pages: Mapping[PageName, tuple[Entry, ...]] = field(default_factory=dict)
     offsets: OffsetsSnapshot | None = None
     problem: str = ""
+    derived: Mapping[SegmentName, Derivation] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,11 +150,12 @@ class Choice(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ObjectCopy:
-    """A segment object to copy from the key `source` to the key `target`."""
+    """A segment object to copy from the key `source` to the key `target`, or to derive from that source."""
 
     source: str
     entry: Entry
     target: str
+    derivation: Derivation | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -327,7 +332,9 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
         entries = found.pages[part.name] if isinstance(part, PageRef) else (part,)
         for entry in entries:
             target = keys.key(entry.name)
-            copies[target] = ObjectCopy(entry.key(found.keys), entry, target)
+            derivation = found.derived.get(entry.name)
+            source = derivation.source if derivation is not None else entry
+            copies[target] = ObjectCopy(source.key(found.keys), entry, target, derivation)
         if isinstance(part, Entry):
             parts.append(replace(part, origin=""))
         else:

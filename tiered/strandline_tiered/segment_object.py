@@ -127,6 +127,24 @@ def indexes_from(offset_index: bytes, time_index: bytes, offsets: int, position:
     )
 
 
+def indexes_below(companions: Companions, offsets: int) -> tuple[bytes, bytes, int]:
+    """Return the indexes for an object with only the first `offsets` offsets, and their largest timestamp or -1."""
+    by_offset = [entry for entry in _OFFSET_ENTRY.iter_unpack(companions.offset_index) if entry[0] < offsets]
+    by_time = [entry for entry in _TIME_ENTRY.iter_unpack(companions.time_index) if entry[1] < offsets]
+    return (
+        companions.offset_index[: len(by_offset) * _OFFSET_ENTRY.size],
+        companions.time_index[: len(by_time) * _TIME_ENTRY.size],
+        by_time[-1][0] if by_time else -1,
+    )
+
+
+def object_bytes_of(log_bytes: int, companions: Companions) -> int:
+    """Return the size of the object that `build` returns."""
+    offset_index, time_index, aborted, epochs, producers = companions
+    fixed_bytes = -(-log_bytes // BLOCK_BYTES) * _CHECKSUM.size + len(epochs) * _EPOCH.size + FOOTER_BYTES
+    return log_bytes + fixed_bytes + sum(map(len, (offset_index, time_index, aborted, producers)))
+
+
 def _block_checksums(log: Source) -> list[int]:
     found = []
     for start in range(0, log.size, BLOCK_BYTES):

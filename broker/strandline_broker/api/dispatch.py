@@ -53,7 +53,7 @@ from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.security.quotas import Limit
 from strandline_broker.wire import cold
-from strandline_broker.wire.apis import ApiKey, Registry, decode_request_header
+from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi
@@ -288,6 +288,8 @@ class Dispatcher:
         self._share: ShareDelivery | None = None
         self._share_handlers: dict[int, _ShareHandler] = {}
         self._frame_handlers = frame_handlers(broker)
+        self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
+        """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}
@@ -311,6 +313,8 @@ class Dispatcher:
         header = decode_request_header(frame)
         api_key = header.api_key
         if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
+            if api_key == RESTORE_POINT_KEY and connection.listener.internal and self.on_restore_point:
+                return self.on_restore_point(header, frame)
             # Close as Kafka does. A client that skipped ApiVersions could not parse an error response.
             connection.close(self._unserved(api_key, header.api_version))
             return None

@@ -90,18 +90,18 @@ class FlushReport(NamedTuple):
         return (self.id, self.phase) == (flush.id, flush.phase)
 
 
-_Annotation = TypeVar("_Annotation", FlushState, FlushReport)
+_Annotation = TypeVar("_Annotation", bound=NamedTuple)
 
 
-def to_annotation(value: FlushState | FlushReport) -> str:
+def to_annotation(value: NamedTuple) -> str:
     """Return the JSON object of the fields that are set."""
     return orjson.dumps(
         {_camel_case(name): field for name, field in value._asdict().items() if field}
     ).decode()
 
 
-def _parse(empty: _Annotation, text: str) -> _Annotation:
-    """Parse an annotation. A malformed one counts as empty, which can only repeat or delay a flush."""
+def parse_annotation(empty: _Annotation, text: str, *, malformed: _Annotation | None = None) -> _Annotation:
+    """Parse the result of `to_annotation`. By default a malformed one counts as empty, which only delays a flush."""
     try:
         document = orjson.loads(text)
         fields: dict[str, Any] = {
@@ -109,7 +109,7 @@ def _parse(empty: _Annotation, text: str) -> _Annotation:
             for name, default in empty._asdict().items()
         }
     except MALFORMED:
-        return empty
+        return empty if malformed is None else malformed
     return empty._replace(**fields)
 
 
@@ -120,7 +120,7 @@ def _camel_case(name: str) -> str:
 
 @lru_cache(maxsize=16)
 def _parse_state(text: str) -> FlushState:
-    return _parse(FlushState(), text)
+    return parse_annotation(FlushState(), text)
 
 
 def flush_of(state: ClusterState | None) -> FlushState:
@@ -130,7 +130,7 @@ def flush_of(state: ClusterState | None) -> FlushState:
 
 def report_of(lease: BrokerLease | None) -> FlushReport:
     """Return a broker's last report."""
-    return _parse(FlushReport(), lease.flush if lease is not None else "")
+    return parse_annotation(FlushReport(), lease.flush if lease is not None else "")
 
 
 def request_of(cluster: Cluster | None) -> str:

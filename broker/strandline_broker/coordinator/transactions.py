@@ -18,6 +18,7 @@ from strandline_broker.cluster.internal_topics import TRANSACTION_STATE, partiti
 from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
+from strandline_broker.coordinator.commit_hold import CommitHold
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
@@ -78,6 +79,7 @@ class TransactionCoordinator:
         self._topic_request: asyncio.Task[None] | None = None
         self.outcomes = Counter({"commit": 0, "abort": 0})
         """Transactions whose markers were sent, those of former coordinators included."""
+        self.hold = CommitHold(loop)
         self.markers = MarkerSender(
             own_id,
             view=view,
@@ -193,6 +195,15 @@ class TransactionCoordinator:
         """Yield the active shards, for reading."""
         for slot in self._runtime.active_slots():
             yield slot.machine
+
+    def active_slots(self) -> list[Slot[TransactionShard]]:
+        """Return the slots of the active shards."""
+        return self._runtime.active_slots()
+
+    def unmarked_commits(self) -> Iterator[Unfinished]:
+        """See `TransactionShard.unmarked_commits`."""
+        for shard in self.shards():
+            yield from shard.unmarked_commits()
 
     @property
     def is_loading(self) -> bool:

@@ -73,24 +73,24 @@ class OffsetTable:
     `changes` counts all puts and removals. `text` is the total length of the offsets' metadata.
     """
 
-    __slots__ = ("_cut", "_groups", "changes", "count", "text")
+    __slots__ = ("_cuts", "_groups", "changes", "count", "text")
 
     def __init__(self) -> None:
         self._groups: dict[str, _Topics] = {}
-        self._cut: Cut | None = None
+        self._cuts: dict[str, Cut] = {}
         self.count = 0
         self.text = 0
         self.changes = 0
 
-    def cut(self) -> Cut:
-        """Return a point-in-time view of the table. This invalidates any earlier cut that was not read completely."""
-        self._cut = Cut(self._groups)
-        return self._cut
+    def cut(self, reader: str = "") -> Cut:
+        """Return a point-in-time view of the table. This invalidates the reader's earlier cut."""
+        self._cuts[reader] = Cut(self._groups)
+        return self._cuts[reader]
 
     def _record_change(self, group_id: str) -> None:
         self.changes += 1
-        if self._cut is not None:
-            self._cut.about_to_change(group_id)
+        for cut in self._cuts.values():
+            cut.about_to_change(group_id)
 
     def get(self, key: OffsetKey) -> tuple[int, OffsetValue] | None:
         """Return (order, offset) or None."""

@@ -468,9 +468,9 @@ class GroupShard:
         """How often committed offsets have changed, loading included."""
         return self._offsets.committed.changes
 
-    def cut_offsets(self) -> Cut:
-        """Return a point-in-time view of the committed offsets, which invalidates any earlier cut."""
-        return self._offsets.committed.cut()
+    def cut_offsets(self, reader: str = "") -> Cut:
+        """Return a point-in-time view of the committed offsets, which invalidates the reader's earlier cut."""
+        return self._offsets.committed.cut(reader)
 
     def groups_with_offsets(self) -> list[str]:
         """Return the ids of groups that have committed offsets."""

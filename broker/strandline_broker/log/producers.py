@@ -334,6 +334,11 @@ class ProducerState:
         aborted, transactions.aborted = transactions.aborted, []
         return aborted
 
+    def open_transactions(self) -> list[ProducerEntry]:
+        """Return the producers whose transactions have no marker, oldest transaction first."""
+        producer_ids = self._transactions.open_producer_ids() if self._transactions is not None else ()
+        return [self._entries[producer_id] for producer_id in producer_ids]
+
     @property
     def oldest_open_transaction(self) -> ProducerEntry | None:
         """The producer whose transaction has been without a marker for the longest time."""

@@ -216,6 +216,10 @@ class Transactions:
         """(first offset, producer id) of the oldest transaction without a marker."""
         return next(iter(self._open.items()), None)
 
+    def open_producer_ids(self) -> Iterable[int]:
+        """Return the producers whose transactions have no marker, oldest transaction first."""
+        return self._open.values()
+
     def begin(self, producer_id: int, first_offset: int) -> None:
         """Record the first batch of a transaction."""
         self._open[first_offset] = producer_id

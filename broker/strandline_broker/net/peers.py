@@ -91,7 +91,7 @@ class PeerTokenRejected(PeerError):  # noqa: N818 - names the event
 class PeerConnection(Protocol):
     """A mutually authenticated connection to one broker."""
 
-    async def request(self, api_key: ApiKey, version: int, body: bytes) -> memoryview:
+    async def request(self, api_key: int, version: int, body: bytes) -> memoryview:
         """Send a request and return the response body, without the header. Only one request may be in flight.
 
         The body is writable and stays valid until the next request on this connection. Raises PeerError. After an error
@@ -370,7 +370,7 @@ class SocketPeerConnection:
         """Whether the connection has closed or failed."""
         return self._failure is not None
 
-    async def request(self, api_key: ApiKey, version: int, body: bytes) -> memoryview:
+    async def request(self, api_key: int, version: int, body: bytes) -> memoryview:
         """See `PeerConnection.request`."""
         if self.reauthenticate is not None and self._loop.time() >= self.reauthenticate_at:
             self.reauthenticate_at = float("inf")  # reauthentication calls this method recursively

@@ -32,8 +32,10 @@ class PartitionTier:
     """The remote tier of one partition. The leader's fields are reset when its epoch ends."""
 
     __slots__ = (
+        "_deferred_log_start",
         "_log",
         "_moved",
+        "frozen_at",
         "lost_until",
         "on_log_start_requested",
         "on_new_replica",
@@ -59,6 +61,9 @@ class PartitionTier:
         """While leading: key of the segment object that ends at `tiered_through`; empty where there is none."""
         self.wanted_log_start = 0
         """While leading: the requested log start offset, which takes effect once it is recorded in the bucket."""
+        self.frozen_at: int | None = None
+        """While leading and frozen: the offset from which the cleaner must not read. See `freeze`."""
+        self._deferred_log_start = 0
         self.lost_until = 0
         """While leading: the offset below which the bucket has lost all records."""
         self.on_log_start_requested: Callable[[], None] | None = None
@@ -111,7 +116,8 @@ class PartitionTier:
         """Reset the leader's fields, because the epoch has ended."""
         self.remote = None
         self.segment_key = ""
-        self.wanted_log_start = 0
+        self.wanted_log_start = self._deferred_log_start = 0
+        self.frozen_at = None
         self.lost_until = 0
         self.on_log_start_requested = None
         self.start = None
@@ -210,10 +216,24 @@ class PartitionTier:
 
         Otherwise a deposed leader could delete records that its successor still serves.
         """
-        if offset > self.wanted_log_start:
+        if self.frozen_at is not None:
+            self._deferred_log_start = max(self._deferred_log_start, offset)
+        elif offset > self.wanted_log_start:
             self.wanted_log_start = offset
             if self.on_log_start_requested is not None:
                 self.on_log_start_requested()
+
+    def freeze(self, last_stable_offset: int) -> None:
+        """Keep every record that a restore point may need until `unfreeze` (design section 7.8).
+
+        Requests for a log start are deferred, and no record from `last_stable_offset` on supersedes an earlier one.
+        """
+        self.frozen_at = last_stable_offset
+
+    def unfreeze(self) -> None:
+        """End a freeze, and request the deferred log start."""
+        self.frozen_at = None
+        self.request_log_start(self._deferred_log_start)
 
     def raise_log_start(self, offset: int) -> None:
         """Advance the log start offset of both tiers once it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""

@@ -82,6 +82,7 @@ from strandline_broker.tiering import successor_watch
 from strandline_broker.tiering.bucket import BucketKeeper, Tiering
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
+from strandline_broker.tiering.points.service import RestorePoints
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -188,6 +189,7 @@ class Broker:
         self.tiering: Tiering | None = None
         self.keeper: BucketKeeper | None = None
         self.bucket_watch: BucketWatch | None = None
+        self.points: RestorePoints | None = None
         self.cleaning: CleaningService | None = None
         self.share_delivery: ShareDelivery | None = None
         """None until a share consumer has sent a request to this broker."""
@@ -420,6 +422,24 @@ class Broker:
             self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
         )
         self.server = Server(self._network, self._dispatcher, config.net_limits())
+        if self.tiering is not None:
+            self._create_points(self.tiering)
+
+    def _create_points(self, tiering: Tiering) -> None:
+        self.points = RestorePoints(
+            self.config,
+            tiering,
+            view=self.view,
+            store=self.store,
+            transactions=self.transactions,
+            offset_slots=self.coordinators.slots_with_offsets,
+            writer_epoch=lambda: self.keeper.record.epoch if self.keeper is not None else None,
+            connect=self.replication.fetchers.connect,
+            tasks=self.tasks,
+            clock=self.clock,
+            rng=self.rng,
+        )
+        self._dispatcher.on_restore_point = self.points.handle
 
     def open_share_delivery(self) -> ShareDelivery:
         """Return the handler of share consumers. Its code is loaded on first use."""
@@ -462,7 +482,7 @@ class Broker:
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
         self.tasks.spawn(self._producer_ids.refill())
-        if self.tiering is not None:
+        if self.tiering is not None and self.points is not None:
             self.tasks.keep(self.tiering.run)
             self.tasks.keep(self._record_bucket)
             self.keeper = BucketKeeper(
@@ -475,6 +495,7 @@ class Broker:
                 rng=self.rng,
             )
             self.keeper.start(self.tasks)
+            self.points.start()
             self.tasks.keep(self.disk_watch.run)
             self.bucket_watch = BucketWatch(
                 self.tiering,
@@ -487,6 +508,7 @@ class Broker:
             flushes = FlushService(
                 self.tiering,
                 self.keeper,
+                self.points.writer,
                 replicas=self.replicas,
                 view=self.view,
                 store=self.store,
@@ -636,6 +658,8 @@ class Broker:
         await self._dispatcher.close()
         await self.replication.fetchers.close()
         await self.tasks.cancel()
+        if self.points is not None:
+            self.points.participant.end_attempt()
         if self.cleaning is not None:
             await self.cleaning.stop()
         if self.tiering is not None:
@@ -868,4 +892,7 @@ class CleaningService:
 
     def _stable_offset_of(self, log: Log) -> int:
         partition = self._replicas.partition_of(log)
-        return partition.last_stable_offset if partition is not None else log.start_offset
+        if partition is None:
+            return log.start_offset
+        frozen_at = partition.tier.frozen_at if partition.tier is not None else None
+        return partition.last_stable_offset if frozen_at is None else frozen_at

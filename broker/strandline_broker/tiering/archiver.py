@@ -32,6 +32,7 @@ from strandline_tiered.keys import ClaimName, ManifestName
 from strandline_tiered.losses import above, losses_of, readable_from
 from strandline_tiered.manifest import Entry, PageRef
 from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.point_pins import Pins
 from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, begin, may_append, step
 from strandline_tiered.protocol_messages import (
     Deleted,
@@ -151,6 +152,8 @@ class Archiver:
         self._is_repairing = False
         self._start_valid_until = float("-inf")
         self.state: ArchiverState
+        self.pins = Pins(deletable=None)
+        """Which condemned objects may be deleted. `set_pins` changes it."""
         self.problem = ""
         """Why recovery after an unclean election has not finished."""
         self.failures = 0
@@ -225,6 +228,12 @@ class Archiver:
             self.handle(LogChanged())
         if self.losses and self._clock.monotonic() >= self._next_loss_check_at + LOSSES_RECHECK_S:
             self._check_losses()
+
+    def set_pins(self, pins: Pins) -> None:
+        """Replace the pins, and delete the objects that they no longer protect."""
+        former, self.pins = self.pins, pins
+        if self.state.condemned and pins.deletable != former.deletable and not self.partition.log.failed:
+            self.handle(LogChanged())
 
     def scrub(self) -> None:
         """Start a search for unreferenced objects."""
@@ -438,7 +447,11 @@ class Archiver:
         )
         max_uploads = self._max_uploads if self.copies else 0
         return Context(
-            local, self._clock.now_ms(), max_uploads, may_mark_compacted=self._protects_compacted()
+            local,
+            self._clock.now_ms(),
+            max_uploads,
+            may_mark_compacted=self._protects_compacted(),
+            deletable=self.pins.deletable,
         )
 
     # -- effects -------------------------------------------------------------------------------------------------------

@@ -223,6 +223,8 @@ class Tiering:
             max_uploads=config.tiering_uploads_max,
             bytes_per_second=config.tiering_upload_max_bytes_per_second,
         )
+        self.on_archiver: Callable[[Archiver], None] = lambda _: None
+        """Called with each archiver that has just started."""
         self.failures = 0
         """Failures counted by archivers that have since been closed."""
 
@@ -285,6 +287,10 @@ class Tiering:
         """Yield the archivers of visible partitions, which metrics and conditions report on."""
         return (archiver for archiver in self._archivers.values() if not archiver.partition.hidden)
 
+    def all_archivers(self) -> list[Archiver]:
+        """Return the archivers, including those of hidden partitions."""
+        return list(self._archivers.values())
+
     def archiver(self, key: TopicIdPartition) -> Archiver | None:
         """Return a partition's archiver, or None if the partition is not tiered or this broker does not lead it."""
         return self._archivers.get(key)
@@ -341,6 +347,7 @@ class Tiering:
         interval_s = self._config.tiering_scrub_interval_ms / 1000
         self._scrub_at[key] = self._clock.monotonic() + interval_s * self._rng.uniform(0.1, 1.0)
         archiver.begin()
+        self.on_archiver(archiver)
 
     def _close(self, archiver: Archiver) -> None:
         task = self._loop.create_task(archiver.close())

@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_broker.tiering.points.writer import PointWriter
 
 logger = logging.getLogger(__name__)
 
@@ -75,6 +76,7 @@ class FlushService:
         self,
         tiering: Tiering,
         keeper: BucketKeeper,
+        points: PointWriter,
         *,
         replicas: ReplicaManager,
         view: ClusterView,
@@ -85,6 +87,7 @@ class FlushService:
     ) -> None:
         self._tiering = tiering
         self._keeper = keeper
+        self._points = points
         self._replicas = replicas
         self._view = view
         self._store = store
@@ -215,24 +218,31 @@ class FlushService:
         await self._replace(flush, verified)
 
     async def _record(self, flush: FlushState) -> None:
-        """On the writer of the cluster record, store the access state and the flush, and then complete the flush."""
+        """On the writer of the cluster record, store a restore point and the record, and then complete the flush."""
         recorder = self._keeper.record
         epoch = recorder.epoch
         if epoch is None:
+            return
+        if (blocker := self._points.flush_problem(flush.id)) is not None:
+            if blocker:
+                await self._report_problem(flush, f"no restore point can be taken: {blocker}")
             return
         await self._refresh(ACCESS_RULES, CLUSTER)
         try:
             await recorder.record()
         except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
             problem = f"the cluster record, which holds the access state, cannot be written: {error}"
-            await self._report(
-                FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:MAX_PROBLEM_LENGTH],))
-            )
+            await self._report_problem(flush, problem)
             raise
         # Write, then look: a successor that is elected after this list loads the record that was just written.
         await self._refresh(PARTITION_SET)
         if recorder.epoch == epoch:
             await self._replace(flush, flush._replace(phase=FlushPhase.COMPLETE))
+
+    async def _report_problem(self, flush: FlushState, problem: str) -> None:
+        await self._report(
+            FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:MAX_PROBLEM_LENGTH],))
+        )
 
     async def _confirm_mark(self, cluster: Cluster) -> None:
         """Write the deletion mark and confirm it on ClusterState. The operator then removes the brokers."""

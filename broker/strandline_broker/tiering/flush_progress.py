@@ -135,7 +135,7 @@ class FlushProgress:
         if archiver is None or not archiver.belongs_to(partition):
             return _Waiting(_NOT_STARTED)
         if partition.recovery is Recovery.LOG or not archiver.copies:
-            return _Waiting(_archiver_problem(archiver))
+            return _Waiting(archiver_problem(archiver))
         target, log = self._target(key, archiver, partition), partition.log
         if target.markers_end is None and partition.last_stable_offset >= target.end:
             target.markers_end = partition.high_watermark
@@ -152,7 +152,7 @@ class FlushProgress:
             uploaded_end = _confirmed_end(archiver, target.end)
             if uploaded_end is None or archiver.losses:
                 # The target may lie inside a sealed segment, which is uploaded only as a whole.
-                problem = _archiver_problem(archiver) or _commit_problem(partition, log.active.base_offset)
+                problem = archiver_problem(archiver) or commit_problem(partition, log.active.base_offset)
                 return _Waiting(problem)
             target.digest = partition_digest(*key, uploaded_end)
         return _Flushed(target.digest, changed=log.end_offset != target.end)
@@ -164,11 +164,11 @@ class FlushProgress:
         snapshots = self._keeper.snapshots
         slot = snapshots.slot_of(partition)
         if slot is None:
-            return _Waiting(_commit_problem(partition, partition.log.end_offset))
+            return _Waiting(commit_problem(partition, partition.log.end_offset))
         target = self._target(key, slot, partition)
         if target.markers_end is None:
             if partition.last_stable_offset < target.end:
-                return _Waiting(_commit_problem(partition, target.end))
+                return _Waiting(commit_problem(partition, target.end))
             target.markers_end = partition.high_watermark
         if target.changes is None:
             # A committed marker moves the last stable offset before the coordinator has applied it.
@@ -206,7 +206,8 @@ def _confirmed_end(archiver: Archiver, end: int) -> int | None:
     return None
 
 
-def _archiver_problem(archiver: Archiver) -> str:
+def archiver_problem(archiver: Archiver) -> str:
+    """Return why an archiver does not upload, or an empty string if it does."""
     if archiver.state.phase is ArchiverPhase.STUCK:
         return "tiering is stuck; see the Topic's conditions"
     if archiver.losses:
@@ -220,7 +221,7 @@ def _archiver_problem(archiver: Archiver) -> str:
     return ""
 
 
-def _commit_problem(partition: Partition, end: int) -> str:
+def commit_problem(partition: Partition, end: int) -> str:
     """Return why the records below `end` are not stable, or an empty string if they are or soon will be."""
     stable = partition.last_stable_offset
     if stable >= end:

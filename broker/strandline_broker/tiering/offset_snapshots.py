@@ -20,7 +20,7 @@ import heapq
 import itertools
 import logging
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
 from strandline_broker.cluster.backoff import Backoff
@@ -284,12 +284,43 @@ class OffsetSnapshots:
         self, slot: OffsetsSlot, progress: _Progress, name: OffsetsName
     ) -> tuple[tuple[bytes, ...], int] | None:
         """Capture a snapshot, and return its encoded parts and its digest. Return None if the slot's epoch ends first."""
-        # Capture the offsets and their log position without yielding in between.
-        captured, end_offset = _capture(slot), slot.settled_through
+        encoded = await Capture(slot, "snapshot").encode(name, self._clock.now_ms())
+        if encoded.invalid_count and not progress.warned:
+            progress.warned = True
+            logger.warning(
+                "%r: %d committed offsets are invalid and were not saved",
+                slot.partition,
+                encoded.invalid_count,
+            )
+        return (encoded.parts, encoded.digest) if self._may_write(slot) else None
+
+
+class Encoded(NamedTuple):
+    """The pieces of a snapshot, its flush digest, and the number of invalid offsets that it omits."""
+
+    parts: tuple[bytes, ...]
+    digest: int
+    invalid_count: int
+
+
+class Capture:
+    """A slot's offsets and their log position at one instant. The reader's next capture of the slot invalidates it."""
+
+    def __init__(self, slot: OffsetsSlot, reader: str) -> None:
+        self._partition = slot.partition.index
+        self._end_offset = slot.settled_through
+        # The offsets are converted lazily. The topics of each group are in ascending order.
+        if slot.partition.topic == SHARE_GROUP_STATE:
+            self._offsets = _start_offsets(cast("ShareShard", slot.machine).copy_committed())
+        else:
+            self._offsets = _committed_offsets(cast("GroupShard", slot.machine).cut_offsets(reader))
+
+    async def encode(self, name: OffsetsName, now_ms: int) -> Encoded:
+        """Encode the snapshot in slices. Call this once."""
         time_slice = _TimeSlice()
         groups: dict[str, list[bytes]] = {}
         invalid_count = digest = 0
-        for group, topic, offsets in captured:
+        for group, topic, offsets in self._offsets:
             stored = {partition: offset for partition, offset in offsets.items() if offset is not None}
             invalid_count += len(offsets) - len(stored)
             if stored:
@@ -297,30 +328,16 @@ class OffsetSnapshots:
                 groups.setdefault(group, []).append(encoded)
                 digest += offsets_digest(group, encoded)
             await time_slice.yield_if_expired()
-            if not self._may_write(slot):
-                return None
-        if invalid_count and not progress.warned:
-            progress.warned = True
-            logger.warning(
-                "%r: %d committed offsets are invalid and were not saved", slot.partition, invalid_count
-            )
-        encoder = OffsetsEncoder(slot.partition.index, name, end_offset, written_at_ms=self._clock.now_ms())
+        encoder = OffsetsEncoder(self._partition, name, self._end_offset, written_at_ms=now_ms)
         async for group in _in_order(groups, time_slice):
             encoder.add_group(group, groups.pop(group))
-        return (encoder.finish(), digest) if self._may_write(slot) else None
+        return Encoded(encoder.finish(), digest, invalid_count)
 
 
 def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:
     if progress.written_changes < 0:
         return slot.partition.log.end_offset > 0
     return slot.machine.offset_changes != progress.written_changes
-
-
-def _capture(slot: OffsetsSlot) -> Iterator[_TopicOffsets]:
-    """Capture a slot's offsets now, and convert them lazily. The topics of each group are in ascending order."""
-    if slot.partition.topic == SHARE_GROUP_STATE:
-        return _start_offsets(cast("ShareShard", slot.machine).copy_committed())
-    return _committed_offsets(cast("GroupShard", slot.machine).cut_offsets())
 
 
 def _committed_offsets(cut: Cut) -> Iterator[_TopicOffsets]:

@@ -486,6 +486,15 @@ class TransactionShard:
             if not entry.current.is_idle:
                 yield Unfinished(entry.transactional_id, entry.current, entry.unfinished_partitions)
 
+    def unmarked_commits(self) -> Iterator[Unfinished]:
+        """Yield the commits that are decided or may be, and that lack a confirmed marker."""
+        for step in self._steps:
+            if step.next_state is not None and step.next_state.state is TransactionState.PREPARE_COMMIT:
+                yield Unfinished(step.entry.transactional_id, step.next_state, step.next_state.partitions)
+        for entry in self._prepared:
+            if entry.unmarked and entry.current.state is TransactionState.PREPARE_COMMIT:
+                yield Unfinished(entry.transactional_id, entry.current, entry.unmarked)
+
     @property
     def open_count(self) -> int:
         """Number of transactions in the Ongoing state."""

@@ -25,6 +25,8 @@ from strandline_broker.wire.primitives import MALFORMED, skip_tagged_fields
 
 NEVER_FLEXIBLE: Final = 1 << 15
 """The first flexible version of an API that has none. It exceeds every int16."""
+RESTORE_POINT_KEY: Final = 10_000
+"""Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
 _FIXED_HEADER_BYTES: Final = 10
 _unpack_header = struct.Struct(">hhih").unpack_from
 _new = tuple.__new__

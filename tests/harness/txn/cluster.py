@@ -97,14 +97,14 @@ async def read_committed(three, topic, index=0):
 class Producer:
     """A client of transaction version 1 or 2 that retries where Kafka's clients do."""
 
-    def __init__(self, three, version=1):
-        self.three, self.version = three, version
+    def __init__(self, three, version=1, transactional_id=TRANSACTIONAL_ID):
+        self.three, self.version, self.transactional_id = three, version, transactional_id
         self.identity = {}
         self._sequences = {}
 
     async def coordinator(self):
         async def find():
-            body = {"key_type": 1, "coordinator_keys": [TRANSACTIONAL_ID]}
+            body = {"key_type": 1, "coordinator_keys": [self.transactional_id]}
             broker = next(iter(self.three.brokers.values()))
             (found,) = (await request(self.three, broker, ApiKey.FIND_COORDINATOR, 4, body)).coordinators
             return None if found.error_code else self.three.brokers.get(found.node_id)
@@ -119,7 +119,7 @@ class Producer:
     async def try_add(self, topic, index=0):
         """Send AddPartitionsToTxn once, and return its error code."""
         body = {
-            "transactional_id": TRANSACTIONAL_ID,
+            "transactional_id": self.transactional_id,
             **self.identity,
             "topics": [{"name": topic, "partitions": [index]}],
         }
@@ -127,18 +127,18 @@ class Producer:
         response = await request(self.three, await self.coordinator(), ApiKey.ADD_PARTITIONS_TO_TXN, 3, body)
         return response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
 
-    async def send(self, topic, value, index=0, *, add=True):
+    async def send(self, topic, value, index=0, *, add=True, key=None):
         if add and self.version == 1:
             await eventually(lambda: self.try_add(topic, index), _succeeded)
-        key = (await leader_of(self.three, topic, index)).view.topics[topic].topic_id, index
-        sequence = self._sequences[key] = self._sequences.get(key, -1) + 1
+        partition = (await leader_of(self.three, topic, index)).view.topics[topic].topic_id, index
+        sequence = self._sequences[partition] = self._sequences.get(partition, -1) + 1
         batch = build_batch(
-            [Record(timestamp=self.three.made.machines.clock.now_ms(), value=value)],
+            [Record(timestamp=self.three.made.machines.clock.now_ms(), key=key, value=value)],
             **self.identity,
             base_sequence=sequence,
             transactional=True,
         )
-        body = {**produce(topic, {index: batch}), "transactional_id": TRANSACTIONAL_ID}
+        body = {**produce(topic, {index: batch}), "transactional_id": self.transactional_id}
 
         async def attempt():
             leader = await leader_of(self.three, topic, index)
@@ -153,7 +153,7 @@ class Producer:
         body = {**self.identity, "group_id": group}
         await self._call(ApiKey.ADD_OFFSETS_TO_TXN, 3, body)
         row = {"partition_index": 0, "committed_offset": offset, "committed_metadata": ""}
-        body |= {"transactional_id": TRANSACTIONAL_ID, "topics": [{"name": topic, "partitions": [row]}]}
+        body |= {"transactional_id": self.transactional_id, "topics": [{"name": topic, "partitions": [row]}]}
         response = await request(self.three, broker, ApiKey.TXN_OFFSET_COMMIT, 3, body)
         assert response.topics[0].partitions[0].error_code is ErrorCode.NONE
 
@@ -165,7 +165,7 @@ class Producer:
             self._adopt(response)
 
     async def describe(self):
-        body = {"transactional_ids": [TRANSACTIONAL_ID]}
+        body = {"transactional_ids": [self.transactional_id]}
         response = await request(self.three, await self.coordinator(), ApiKey.DESCRIBE_TRANSACTIONS, 0, body)
         return response.transaction_states[0]
 
@@ -179,7 +179,7 @@ class Producer:
                 await self.coordinator(),
                 key,
                 version,
-                {"transactional_id": TRANSACTIONAL_ID, **body},
+                {"transactional_id": self.transactional_id, **body},
             )
 
         return await eventually(attempt, lambda response: _succeeded(response.error_code))

@@ -2,7 +2,7 @@
 
 Differences from Kafka: an abort succeeds if the producer's AddPartitionsToTxn was rejected because its previous commit
 was still completing. A v5 commit after the coordinator's abort gets PRODUCER_FENCED, as in Kafka after 4.2.
-The response is sent when the outcome is durable; the markers follow.
+The response is sent when the outcome is durable; the markers follow. A commit waits while a restore point is cut.
 
 Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 bumps and returns the producer epoch (both
 KIP-890).
@@ -46,6 +46,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         new_id = await broker.transactions.new_producer_id(end.transactional_id)
     except KafkaError as error:
         return producer_error(error.code)
+    if end.commit:
+        await broker.transactions.hold.wait()
     broker.transactions.run(
         end.transactional_id, ticket, lambda shard, now_ms: shard.end_transaction(ticket, end, new_id, now_ms)
     )

@@ -24,6 +24,7 @@ from strandline_broker.cluster.restore_status import (
 ALL_BROKERS: Final = "default"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
 ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
+ANNOTATION_RESTORE_POINT: Final = f"{GROUP}/restore-point"
 ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
@@ -59,7 +60,7 @@ class ClusterState:
     clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
     credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`,
     and `uses_share_groups` once a group needs `__share_group_state`. `flush` is the state of the newest flush
-    (`cluster.flush`).
+    (`cluster.flush`), and `restore_point` that of the restore points (`cluster.restore_points`).
 
     `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
 
@@ -85,6 +86,7 @@ class ClusterState:
     tenants: str = ""
     has_annotations: bool = field(default=False, compare=False)
     flush: str = ""
+    restore_point: str = ""
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
     needs_authorization: bool = False
@@ -122,6 +124,7 @@ class ClusterState:
             spread_over=frozenset(spec["spreadOver"]) if spec.get("spreadOver") is not None else None,
             users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
             flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
+            restore_point=annotations.get(ANNOTATION_RESTORE_POINT, ""),
             tenants=annotations.get(ANNOTATION_TENANTS, ""),
             has_annotations="annotations" in metadata,
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
@@ -158,6 +161,8 @@ class ClusterState:
             annotations[ANNOTATION_USERS_VERSION] = self.users_version
         if self.flush:
             annotations[ANNOTATION_FLUSH_STATE] = self.flush
+        if self.restore_point:
+            annotations[ANNOTATION_RESTORE_POINT] = self.restore_point
         if self.tenants:
             annotations[ANNOTATION_TENANTS] = self.tenants
         if self.uses_transactions:

@@ -1,0 +1,54 @@
+"""The state of a cluster's restore points, which is an annotation on ClusterState (design 7.8). Pure.
+
+The writer of the cluster record changes it by compare-and-swap. Brokers read it to decide whether deletions wait, and the
+controller copies it to `Cluster.status.restorePoint`.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from strandline_broker.cluster.flush import parse_annotation
+from strandline_broker.cluster.model import ClusterState
+
+MIN_DEFAULT_INTERVAL_MS: Final = 60_000
+"""The default interval is the upload deadline, but at least this long."""
+MAX_UNCOVERED_TEXTS: Final = 10
+
+
+class PointState(NamedTuple):
+    """The annotation. Times are Unix milliseconds.
+
+    - `epoch`: the epoch of the last writer. A writer of a lower epoch must not change the annotation.
+    - `protects`: whether deletions wait for a point. It is false if there is no point, or only a withdrawn one.
+    - `interval_ms`: 0 if points are off. `since_ms` is when they were turned on.
+    - `name`, `taken_at_ms`: the newest point. They are empty if there is none, or if it was withdrawn.
+    - `uncovered_count`: the partitions that it does not cover, except those that opted out. `uncovered` describes them.
+    - `problem`: why the last attempts have failed.
+    """
+
+    epoch: int = 0
+    protects: bool = False
+    interval_ms: int = 0
+    since_ms: int = 0
+    name: tuple[int, ...] = ()
+    taken_at_ms: int = 0
+    uncovered_count: int = 0
+    uncovered: tuple[str, ...] = ()
+    problem: str = ""
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return the age of the newest point, or how long points have been on if there is none."""
+        return max(0, now_ms - (self.taken_at_ms or self.since_ms))
+
+
+@lru_cache(maxsize=16)
+def _parse(text: str) -> PointState:
+    # A malformed annotation may have hidden a point, so deletions wait until the writer has replaced it.
+    return parse_annotation(PointState(), text, malformed=PointState(protects=True)) if text else PointState()
+
+
+def points_of(state: ClusterState | None) -> PointState:
+    """Return the state of a cluster's restore points."""
+    return _parse(state.restore_point if state is not None else "")

@@ -1,0 +1,33 @@
+"""Parks commit requests before their decision, while a restore point is cut (design 7.8)."""
+
+from __future__ import annotations
+
+import asyncio
+
+
+class CommitHold:
+    """The hold of one broker. It lapses by itself, so that a failed writer cannot block commits."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._lapse: asyncio.TimerHandle | None = None
+        self._released = asyncio.Event()
+
+    def begin(self, limit_s: float) -> None:
+        """Park commits until `end` is called, for at most `limit_s`."""
+        assert self._lapse is None, "holds do not overlap"
+        self._released.clear()
+        self._lapse = self._loop.call_later(limit_s, self.end)
+
+    def end(self) -> bool:
+        """Let commits continue. Return whether they were held without a break until now."""
+        lapse, self._lapse = self._lapse, None
+        if lapse is not None:
+            lapse.cancel()
+        self._released.set()
+        return lapse is not None
+
+    async def wait(self) -> None:
+        """Return when there is no hold. The caller must decide its commit without yielding to the event loop."""
+        while self._lapse is not None:
+            await self._released.wait()

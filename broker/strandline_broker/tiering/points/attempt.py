@@ -1,0 +1,174 @@
+"""One attempt of the writer to take a restore point: runs the steps on all leaders, and decides what is covered."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.cluster.flush import describe, is_opted_out
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET
+from strandline_broker.tiering.points.cuts import LEADER_CHANGED
+from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
+from strandline_tiered.restore_point import OPTED_OUT, PartitionId, PointTopic
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+    from uuid import UUID
+
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.tiering.points.messages import Links
+    from strandline_tiered.keys import PointName
+
+LIST_TIMEOUT_S = 10.0
+
+
+class CoverageError(AttemptError):
+    """The point would not cover a partition that the previous point covers."""
+
+
+class _Role(NamedTuple):
+    """A partition's leader and epoch. `uploads` is false if its topic opted out."""
+
+    leader: int
+    leader_epoch: int
+    uploads: bool
+
+
+class Attempt:
+    """After `run`, `brokers` have stored their parts, and `topics` and `uncovered` are those of the point."""
+
+    def __init__(
+        self,
+        name: PointName,
+        links: Links,
+        view: ClusterView,
+        *,
+        known_topics: Mapping[UUID, PointTopic],
+        may_omit: Collection[PartitionId] | None,
+    ) -> None:
+        """`known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
+
+        `may_omit` are the partitions that may be uncovered, or None if any may.
+        """
+        self._name = name
+        self._links = links
+        self._view = view
+        self._may_omit = may_omit
+        self.topics = dict(known_topics)
+        self.uncovered: dict[PartitionId, str] = {}
+        self._roles = self._read_view()
+        self.brokers = tuple(
+            sorted({role.leader for role in self._roles.values() if role.uploads} - {NO_LEADER})
+        )
+
+    async def run(self, interval_ms: int) -> None:
+        """Run all steps. Raises AttemptError, after it has told the brokers to abandon the attempt."""
+        try:
+            await self._prepare(interval_ms)
+            for step in (Step.HOLD, Step.OFFSETS, Step.CUT, Step.RELEASE):
+                await self._send(step, self.brokers)
+            await self._verify()
+            pending: Collection[int] = self.brokers
+            while pending:
+                responses = await self._send(Step.COLLECT, pending)
+                pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
+        except AttemptError:
+            request = Request(Step.ABANDON, self._name)
+            await asyncio.gather(*(self._links.send(broker_id, request) for broker_id in self.brokers))
+            raise
+
+    def _read_view(self) -> dict[PartitionId, _Role]:
+        """Return the role of every partition, and note the topics."""
+        roles, view = {}, self._view
+        for part in view.partition_sets():
+            if part.topic_id in view.purged_ids:
+                continue
+            uploads = part.topic_name in INTERNAL_TOPICS or not is_opted_out(part.config)
+            for index, state in enumerate(part.partitions, part.first_partition):
+                roles[part.topic_id, index] = _Role(state.leader, state.leader_epoch, uploads)
+        for topic in view.topics.values():
+            known = self.topics.get(topic.topic_id, PointTopic("", 0))
+            self.topics[topic.topic_id] = PointTopic(
+                topic.topic_name, max(topic.partition_count, known.partitions)
+            )
+        for topic_id in self.topics.keys() & (view.hidden_topics.keys() | view.purged_ids):
+            del self.topics[topic_id]
+        return roles
+
+    async def _prepare(self, interval_ms: int) -> None:
+        assigned: dict[int, dict[PartitionId, int]] = {broker_id: {} for broker_id in self.brokers}
+        omitted = {
+            (topic_id, index): "its PartitionSet is missing"
+            for topic_id, topic in self.topics.items()
+            for index in range(topic.partitions)
+            if (topic_id, index) not in self._roles
+        }
+        for key, role in self._roles.items():
+            if role.uploads and role.leader != NO_LEADER:
+                assigned[role.leader][key] = role.leader_epoch
+            else:
+                omitted[key] = "offline" if role.uploads else OPTED_OUT
+        self._omit(omitted)
+        await self._exchange(
+            {
+                broker_id: Request(Step.PREPARE, self._name, own, interval_ms)
+                for broker_id, own in assigned.items()
+            }
+        )
+
+    async def _verify(self) -> None:
+        """Compare the assigned leader epochs with a consistent list, which shows whether a broker was deposed."""
+        try:
+            async with asyncio.timeout(LIST_TIMEOUT_S):
+                is_fresh = await self._view.refresh(PARTITION_SET)
+        except TimeoutError:
+            is_fresh = False
+        if not is_fresh:
+            raise AttemptError("the PartitionSets cannot be listed")
+        roles = self._read_view()
+        changed = {key: LEADER_CHANGED for key, role in self._roles.items() if roles.get(key) != role}
+        new = {
+            key: "just created" if role.uploads else OPTED_OUT
+            for key, role in roles.items()
+            if key not in self._roles
+        }
+        self._omit(changed | new)
+
+    async def _send(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
+        return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))
+
+    async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Response]:
+        """Send the requests at the same time, and wait for all responses. Raises AttemptError."""
+        sent = (self._links.send(broker_id, request) for broker_id, request in requests.items())
+        responses = dict(zip(requests, await asyncio.gather(*sent), strict=True))
+        for broker_id, response in responses.items():
+            if response.error:
+                raise AttemptError(f"broker {broker_id} failed, because {response.error}")
+        for response in responses.values():
+            self._omit(response.uncovered)
+        return responses
+
+    def _omit(self, reasons: Mapping[PartitionId, str]) -> None:
+        """Leave partitions uncovered. Raises AttemptError if the point needs one of them."""
+        self.uncovered = {**reasons, **self.uncovered} if reasons else self.uncovered
+        internal = {key: reason for key, reason in reasons.items() if self._is_internal(key[0])}
+        if internal:
+            raise AttemptError(self.describe(internal)[0])
+        if self._may_omit is not None:
+            lost = self.describe(
+                {key: reason for key, reason in reasons.items() if key not in self._may_omit}
+            )
+            if lost:
+                raise CoverageError(lost[0])
+
+    def _is_internal(self, topic_id: UUID) -> bool:
+        return topic_id in self.topics and self.topics[topic_id].name in INTERNAL_TOPICS
+
+    def describe(self, reasons: Mapping[PartitionId, str]) -> list[str]:
+        """Return one text for each reason, with its partitions. Deleted topics and those that opted out are left out."""
+        names: dict[str, list[tuple[str, int]]] = {}
+        for (topic_id, index), reason in reasons.items():
+            if topic_id in self.topics and reason != OPTED_OUT:
+                names.setdefault(reason, []).append((self.topics[topic_id].name, index))
+        return [describe(reason, partitions) for reason, partitions in names.items()]

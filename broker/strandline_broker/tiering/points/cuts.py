@@ -1,0 +1,140 @@
+"""Freezes the partitions that one broker leads, cuts them, and waits until the bucket has each cut (design 7.8).
+
+    frozen --Cut--> cut --a stored manifest reaches the cut--> covered
+       |             |
+       +-------------+--leadership lost, or the upload takes too long--> uncovered
+
+A partition is unfrozen as soon as it is covered or uncovered. The archivers do all the writing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import KafkaError
+from strandline_broker.replica.partition import Recovery
+from strandline_broker.tiering.flush_progress import archiver_problem, commit_problem
+from strandline_tiered.point_cut import Cut, OpenTransaction
+from strandline_tiered.restore_point import PartitionId
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.archiver import Archiver
+    from strandline_broker.tiering.bucket import Tiering
+
+LEADER_CHANGED = "the leader changed"
+NOT_SERVING = "the leader is not serving"
+BLOCKED_SHARE = 0.25
+"""A partition whose upload is blocked after this share of the interval is left uncovered."""
+MIN_UPLOAD_LIMIT_S = 300.0
+"""Uploads that make progress get the whole interval, and at least this long."""
+POLL_INTERVAL_S = 0.2
+_SLICE_S = 0.002
+
+
+class PartitionCuts:
+    """The partitions of one broker in one attempt. Each ends up in `covered`, or in `uncovered` with a reason."""
+
+    def __init__(self, tiering: Tiering, clock: Clock) -> None:
+        self._tiering = tiering
+        self._clock = clock
+        self._frozen: dict[PartitionId, Archiver] = {}
+        self._cuts: dict[PartitionId, Cut] = {}
+        self.covered: dict[PartitionId, Cut] = {}
+        self.uncovered: dict[PartitionId, str] = {}
+
+    def freeze(self, key: PartitionId, leader_epoch: int) -> None:
+        """Freeze a partition, or leave it uncovered unless this broker serves it in `leader_epoch`."""
+        archiver = self._tiering.archiver(key)
+        if archiver is None or archiver.leader_epoch != leader_epoch or not self._is_serving(key, archiver):
+            self.uncovered[key] = NOT_SERVING
+            return
+        partition = archiver.partition
+        assert partition.tier is not None, "only tiered partitions are archived"
+        partition.tier.freeze(partition.last_stable_offset)
+        self._frozen[key] = archiver
+
+    def _is_serving(self, key: PartitionId, archiver: Archiver) -> bool:
+        partition = archiver.partition
+        return (
+            self._tiering.archiver(key) is archiver
+            and archiver.belongs_to(partition)
+            and partition.recovery is not Recovery.LOG
+            and not partition.log.failed
+        )
+
+    def cut(self) -> None:
+        """Note where each partition ends. Commits are held meanwhile, so this touches neither the disk nor the bucket."""
+        for key, archiver in self._frozen.items():
+            self._cuts[key] = _cut_of(archiver.partition)
+
+    async def upload(self, interval_s: float) -> None:
+        """Return when every partition is covered or uncovered."""
+        began = self._clock.monotonic()
+        while self._frozen:
+            slice_end = self._clock.monotonic() + _SLICE_S
+            for key, archiver in list(self._frozen.items()):
+                now = self._clock.monotonic()
+                problem = self._advance(key, archiver)
+                if problem and now > began + interval_s * BLOCKED_SHARE:
+                    self._leave_uncovered(key, problem)
+                elif key in self._frozen and now > began + max(interval_s, MIN_UPLOAD_LIMIT_S):
+                    self._leave_uncovered(key, "the upload took too long")
+                if now >= slice_end:
+                    await asyncio.sleep(0)
+                    slice_end = self._clock.monotonic() + _SLICE_S
+            await asyncio.sleep(POLL_INTERVAL_S if self._frozen else 0)
+
+    def _advance(self, key: PartitionId, archiver: Archiver) -> str:
+        """Roll the active segment and check the manifest. Return what blocks the upload, or an empty string."""
+        if not self._is_serving(key, archiver):
+            self._leave_uncovered(key, LEADER_CHANGED)
+            return ""
+        partition, cut, manifest = archiver.partition, self._cuts[key], archiver.state.published
+        if max(partition.log_start_offset, manifest.log_start if manifest else 0) >= cut.end_offset:
+            self.covered[key] = Cut(cut.end_offset)
+        elif manifest is not None and manifest.end_offset >= cut.end_offset:
+            self.covered[key] = cut._replace(manifest=manifest.name)
+        else:
+            return self._roll(archiver, cut)
+        self._unfreeze(key)
+        return ""
+
+    def _roll(self, archiver: Archiver, cut: Cut) -> str:
+        partition, log = archiver.partition, archiver.partition.log
+        try:
+            if archiver.copies and log.active.base_offset < cut.end_offset and log.roll(self._clock.now_ms()):
+                log.sync_soon()
+        except KafkaError as error:
+            return f"the active segment cannot be rolled ({error.code.name})"
+        archiver.poll_log()
+        # The segment that contains the cut is uploaded only as a whole. Later segments do not matter.
+        following = min(log.segment_of(cut.end_offset - 1) + 1, len(log.segments) - 1)
+        return archiver_problem(archiver) or commit_problem(partition, log.segments[following].base_offset)
+
+    def _leave_uncovered(self, key: PartitionId, reason: str) -> None:
+        self.uncovered[key] = reason
+        self._unfreeze(key)
+
+    def _unfreeze(self, key: PartitionId) -> None:
+        tier = self._frozen.pop(key).partition.tier
+        assert tier is not None, "only tiered partitions are archived"
+        tier.unfreeze()
+
+    def close(self) -> None:
+        """Unfreeze the remaining partitions. `upload` must not run afterwards."""
+        for key in list(self._frozen):
+            self._unfreeze(key)
+
+
+def _cut_of(partition: Partition) -> Cut:
+    """Return the cut at the log end, because a new leader's high watermark may lag behind acknowledged records."""
+    log = partition.log
+    assert not log.staged, "batches are staged and written in one iteration of the event loop"
+    transactions = (
+        OpenTransaction(producer.producer_id, producer.epoch, producer.txn_first_offset)
+        for producer in log.producers.open_transactions()
+    )
+    return Cut(log.end_offset, None, tuple(transactions))

@@ -1,0 +1,226 @@
+"""One broker's steps in an attempt to take a restore point (design 7.8).
+
+    Prepare --> Hold --> Offsets --> Cut --> Release --> Collect, until the part is stored
+
+Each step runs once and in this order. An error, Abandon, a newer attempt and a silent writer all end the attempt, which
+releases the commits and unfreezes the partitions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
+from strandline_broker.coordinator.slot import Phase
+from strandline_broker.tiering.offset_snapshots import Capture
+from strandline_broker.tiering.points.cuts import PartitionCuts
+from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
+from strandline_tiered.keys import OffsetsName, PointName
+from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.restore_point import PartitionId, encode_part
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.coordinator.slot import Slot
+    from strandline_broker.coordinator.transactions import TransactionCoordinator
+    from strandline_broker.machine import TxnPartition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.offset_snapshots import OffsetsSlot
+    from strandline_broker.tiering.points.deletions import DeletionGuard
+
+HOLD_LIMIT_S = 1.0
+MARKERS_LIMIT_S = 0.5
+"""How long the hold waits for the markers of earlier commits."""
+STUCK_COMMIT_MS = 2_000
+"""The hold does not wait for a commit that has lacked a marker for this long."""
+WRITER_TIMEOUT_S = 15.0
+"""An attempt ends after this long without a request."""
+COLLECT_WAIT_S = 1.0
+_MARKERS_POLL_S = 0.001
+_ORDER = tuple(Step)
+
+
+class _Attempt:
+    """The state of one attempt. `step` is the last step that began, and `slots` are the assigned coordinators."""
+
+    def __init__(self, request: Request, partitions: PartitionCuts) -> None:
+        self.name = request.name
+        self.interval_s = request.interval_ms / 1000
+        self.step = Step.PREPARE
+        self.partitions = partitions
+        self.slots: dict[PartitionId, Slot[Any]] = {}
+        self.offsets: dict[PartitionId, Capture] = {}
+        self.storing: asyncio.Task[str] | None = None
+
+
+class Participant:
+    """Serves the writer's requests on one broker."""
+
+    def __init__(
+        self,
+        broker_id: int,
+        tiering: Tiering,
+        guard: DeletionGuard,
+        *,
+        view: ClusterView,
+        transactions: TransactionCoordinator,
+        offset_slots: Callable[[], Iterable[OffsetsSlot]],
+        clock: Clock,
+    ) -> None:
+        self._broker_id = broker_id
+        self._tiering = tiering
+        self._guard = guard
+        self._view = view
+        self._transactions = transactions
+        self._offset_slots = offset_slots
+        self._clock = clock
+        self._attempt: _Attempt | None = None
+        self._highest = PointName(0, 0)
+        self._timeout: asyncio.TimerHandle | None = None
+
+    async def serve(self, request: Request) -> Response:
+        """Run one step."""
+        if request.step is Step.PREPARE and request.name > self._highest:
+            self.end_attempt()
+            self._highest = request.name
+            self._attempt = _Attempt(request, PartitionCuts(self._tiering, self._clock))
+        elif not self._is_next(request):
+            if request.step is Step.ABANDON and request.name == self._highest:
+                self.end_attempt()
+            return Response(error="it has ended the attempt, or has restarted")
+        attempt = self._attempt
+        assert attempt is not None
+        attempt.step = request.step
+        if self._timeout is not None:
+            self._timeout.cancel()
+        self._timeout = asyncio.get_running_loop().call_later(WRITER_TIMEOUT_S, self.end_attempt)
+        try:
+            return await self._run(attempt, request)
+        except AttemptError as error:
+            if attempt is self._attempt:
+                self.end_attempt()
+            return Response(error=str(error))
+
+    def _is_next(self, request: Request) -> bool:
+        attempt = self._attempt
+        if attempt is None or attempt.name != request.name:
+            return False
+        following = Step.COLLECT if attempt.step is Step.COLLECT else _ORDER[_ORDER.index(attempt.step) + 1]
+        return request.step is following
+
+    def end_attempt(self) -> None:
+        """Release the commits and unfreeze the partitions of the current attempt, if there is one."""
+        attempt, self._attempt = self._attempt, None
+        if self._timeout is not None:
+            self._timeout.cancel()
+        if attempt is not None:
+            self._transactions.hold.end()
+            if attempt.storing is not None:
+                attempt.storing.cancel()
+            attempt.partitions.close()
+
+    async def _run(self, attempt: _Attempt, request: Request) -> Response:
+        match request.step:
+            case Step.PREPARE:
+                self._prepare(attempt, request)
+                return Response(attempt.partitions.uncovered)
+            case Step.HOLD:
+                return await self._hold()
+            case Step.OFFSETS:
+                self._capture_offsets(attempt)
+            case Step.CUT:
+                attempt.partitions.cut()
+            case Step.RELEASE:
+                self._release(attempt)
+            case _:
+                return await self._collect(attempt)
+        return Response()
+
+    def _prepare(self, attempt: _Attempt, request: Request) -> None:
+        self._guard.mark(attempt.name)
+        active: list[Slot[Any]] = [*self._offset_slots(), *self._transactions.active_slots()]
+        slots = {(UUID(bytes=slot.partition.topic_id), slot.partition.index): slot for slot in active}
+        for key, leader_epoch in request.assigned.items():
+            if key in slots and slots[key].epoch == leader_epoch:
+                attempt.slots[key] = slots[key]
+            else:
+                # An internal partition has no archiver, so it is reported as uncovered.
+                attempt.partitions.freeze(key, leader_epoch)
+
+    async def _hold(self) -> Response:
+        """Park new commits and wait for the markers of earlier ones. Return the partitions that still lack a marker."""
+        transactions, clock = self._transactions, self._clock
+        transactions.hold.begin(HOLD_LIMIT_S)
+        deadline, stuck_before_ms = clock.monotonic() + MARKERS_LIMIT_S, clock.now_ms() - STUCK_COMMIT_MS
+        while clock.monotonic() < deadline:
+            if all(
+                commit.transaction.updated_ms <= stuck_before_ms for commit in transactions.unmarked_commits()
+            ):
+                break
+            await asyncio.sleep(_MARKERS_POLL_S)
+        unmarked = {
+            partition for commit in transactions.unmarked_commits() for partition in commit.partitions
+        }
+        keys = (key for partition in sorted(unmarked) for key in self._ids_of(partition))
+        return Response(dict.fromkeys(keys, "a commit marker is missing"))
+
+    def _ids_of(self, partition: TxnPartition) -> list[PartitionId]:
+        if partition.has_id:
+            return [(partition.topic_id, partition.partition)]
+        topics = [self._view.topic_by_name(partition.topic), *self._view.hidden_named(partition.topic)]
+        if partition.topic in INTERNAL_TOPICS and topics[0] is None:
+            raise AttemptError(f"it does not know the topic {partition.topic}")
+        return [(topic.topic_id, partition.partition) for topic in topics if topic is not None]
+
+    def _capture_offsets(self, attempt: _Attempt) -> None:
+        _check_coordinators(attempt)
+        for key, slot in attempt.slots.items():
+            if slot.partition.topic in SNAPSHOT_TOPICS:
+                attempt.offsets[key] = Capture(slot, "point")
+
+    def _release(self, attempt: _Attempt) -> None:
+        if not self._transactions.hold.end():
+            raise AttemptError(
+                f"the steps took longer than the {HOLD_LIMIT_S:g} s for which commits may wait"
+            )
+        _check_coordinators(attempt)
+
+    async def _collect(self, attempt: _Attempt) -> Response:
+        if attempt.storing is None:
+            attempt.storing = asyncio.get_running_loop().create_task(self._store_part(attempt))
+        await asyncio.wait([attempt.storing], timeout=COLLECT_WAIT_S)
+        if attempt is not self._attempt:
+            raise AttemptError("it has ended the attempt")
+        if not attempt.storing.done():
+            return Response(is_pending=True)
+        self.end_attempt()
+        return Response(attempt.partitions.uncovered, error=attempt.storing.result())
+
+    async def _store_part(self, attempt: _Attempt) -> str:
+        """Upload the partitions and store the part. Return why that failed, or an empty string."""
+        snapshots = {}
+        for key, capture in attempt.offsets.items():
+            name = OffsetsName(attempt.slots[key].epoch, attempt.name.sequence)
+            encoded = await capture.encode(name, self._clock.now_ms())
+            snapshots[key] = encoded.parts
+        await attempt.partitions.upload(attempt.interval_s)
+        key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
+        try:
+            await self._tiering.store.put(
+                key_in_bucket, encode_part(attempt.name, attempt.partitions.covered, snapshots)
+            )
+        except ObjectStoreError as error:
+            return f"it cannot write to the bucket: {error}"
+        return ""
+
+
+def _check_coordinators(attempt: _Attempt) -> None:
+    """Raise AttemptError if a coordinator was unloaded. Its successor may send markers that no hold has waited for."""
+    for slot in attempt.slots.values():
+        if slot.phase is not Phase.ACTIVE or not slot.leading or slot.broken:
+            raise AttemptError(f"it no longer coordinates {slot.partition.topic}-{slot.partition.index}")

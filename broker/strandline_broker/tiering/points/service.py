@@ -1,0 +1,119 @@
+"""Connects one broker's parts of restore points with each other and with the inter-broker listener."""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+from functools import partial
+from typing import TYPE_CHECKING
+
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.model import NO_LEADER
+from strandline_broker.cluster.restore_points import points_of
+from strandline_broker.net.connection import Pending
+from strandline_broker.problems import Tier
+from strandline_broker.tiering.points.deletions import DeletionGuard
+from strandline_broker.tiering.points.messages import Links, Request, Response, Step
+from strandline_broker.tiering.points.participant import Participant
+from strandline_broker.tiering.points.writer import PointWriter
+from strandline_tiered.keys import PointName
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable, Iterable
+
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.coordinator.transactions import TransactionCoordinator
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tasks import Tasks
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.offset_snapshots import OffsetsSlot
+    from strandline_broker.tiering.points.messages import Connect
+    from strandline_broker.wire.apis import RequestHeader
+
+RENEWAL_INTERVAL_S = 5.0
+"""Repairs cause at most one point per broker in this time."""
+_RESPONSE_HEADER = struct.Struct(">ii")
+
+
+class RestorePoints:
+    """The restore points of one broker. Create it before the broker leads a partition."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        tiering: Tiering,
+        *,
+        view: ClusterView,
+        store: ClusterStore,
+        transactions: TransactionCoordinator,
+        offset_slots: Callable[[], Iterable[OffsetsSlot]],
+        writer_epoch: Callable[[], int | None],
+        connect: Connect,
+        tasks: Tasks,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        """`writer_epoch` returns the epoch of the cluster record if this broker writes it."""
+        self._tiering = tiering
+        self._view = view
+        self._tasks = tasks
+        self._open_links = partial(Links, config.broker_id, self._serve, connect)
+        self._reported_repairs = 0
+        self._guard = DeletionGuard(tiering, view, store)
+        self.participant = Participant(
+            config.broker_id,
+            tiering,
+            self._guard,
+            view=view,
+            transactions=transactions,
+            offset_slots=offset_slots,
+            clock=clock,
+        )
+        self.writer = PointWriter(
+            config,
+            tiering,
+            view=view,
+            store=store,
+            epoch=writer_epoch,
+            open_links=self._open_links,
+            clock=clock,
+            rng=rng,
+        )
+
+    def start(self) -> None:
+        """Start the background work, which runs until the broker's tasks are cancelled."""
+        self._tasks.keep(self._guard.run)
+        self._tasks.keep(self.writer.run)
+        self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
+
+    def handle(self, header: RequestHeader, frame: memoryview) -> Pending:
+        """Handle a request of another broker. Raises DecodeError."""
+        pending = Pending(mute=True)
+        request = Request.decode(frame[header.body_offset :])
+        self._tasks.spawn(self._respond(request, header.correlation_id, pending))
+        return pending
+
+    async def _respond(self, request: Request, correlation_id: int, pending: Pending) -> None:
+        body = (await self._serve(request)).encode()
+        pending.complete(_RESPONSE_HEADER.pack(len(body) + 4, correlation_id) + body)
+
+    async def _serve(self, request: Request) -> Response:
+        if request.step is not Step.RENEW:
+            return await self.participant.serve(request)
+        self.writer.request()
+        return Response()
+
+    async def _renew_after_repairs(self) -> None:
+        """Request a point after a repair in the bucket, because the newest point may name the lost object."""
+        repairs = self._tiering.problems.repairs[Tier.BUCKET]
+        writer = self._view.partition(CONSUMER_OFFSETS, 0)
+        if repairs == self._reported_repairs or writer is None or writer.leader == NO_LEADER:
+            return
+        if points_of(self._view.state).protects:
+            with contextlib.closing(self._open_links()) as links:
+                if (await links.send(writer.leader, Request(Step.RENEW, PointName(0, 0)))).error:
+                    return
+        self._reported_repairs = repairs

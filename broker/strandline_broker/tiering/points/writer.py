@@ -1,0 +1,310 @@
+"""Decides when to take or withdraw a restore point, stores it, and announces it on ClusterState (design 7.8).
+
+Only the writer of the cluster record does this, so (epoch, sequence) orders the points.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any
+
+from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.flush import MAX_PROBLEM_LENGTH, to_annotation
+from strandline_broker.cluster.formats import FORMAT_6
+from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
+from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORE_POINT,
+    CLUSTER_STATE,
+    ClusterState,
+    PartitionSet,
+    cluster_state_name,
+)
+from strandline_broker.cluster.patches import swap_annotation
+from strandline_broker.cluster.restore_points import (
+    MAX_UNCOVERED_TEXTS,
+    MIN_DEFAULT_INTERVAL_MS,
+    PointState,
+    points_of,
+)
+from strandline_broker.cluster.store import StoreError, retry_on_conflict
+from strandline_broker.tiering.points.attempt import Attempt, CoverageError
+from strandline_broker.tiering.points.messages import AttemptError
+from strandline_tiered.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.keys import PointName
+from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.restore_point import (
+    OPTED_OUT,
+    Point,
+    PointTopic,
+    collect_points,
+    encode_point,
+    load_newest_point,
+)
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable
+    from uuid import UUID
+
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import Change, ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.points.messages import Links
+
+logger = logging.getLogger(__name__)
+
+PERIOD_SHARE = 0.95
+"""Attempts begin a little more often than the interval, so that a deadline of the same length seals no extra segment."""
+MAX_SETBACKS = 2
+"""The number of attempts that are abandoned before a point may lose a partition."""
+RETRY_SHARE = 0.1
+"""The longest pause before a failed attempt is repeated, as a share of the interval."""
+LONGEST_RETRY_S = 30.0
+REPORT_AFTER_FAILURES = 3
+LIFETIME_INTERVALS = 3
+MIN_LIFETIME_MS = 3_600_000
+_FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
+
+
+class PointWriter:
+    """Takes the points while `epoch` returns this broker's epoch as the writer of the cluster record."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        tiering: Tiering,
+        *,
+        view: ClusterView,
+        store: ClusterStore,
+        epoch: Callable[[], int | None],
+        open_links: Callable[[], Links],
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self._config = config
+        self._tiering = tiering
+        self._view = view
+        self._store = store
+        self._epoch = epoch
+        self._open_links = open_links
+        self._clock = clock
+        self._backoff = Backoff(rng, first_s=0.5, cap_s=LONGEST_RETRY_S)
+        self._requested = asyncio.Event()
+        # The sequences of the last attempt and of the last point, and of the first attempt after each flush's request.
+        self._sequence = self._stored_sequence = 0
+        self._flush: tuple[str, int] = ("", 0)
+        # The attempts that have failed since the last point, and those of them that lacked only some partitions.
+        self._failures = self._setbacks = 0
+        self._problem = ""
+        # The topics of which a PartitionSet has disappeared although they were not deleted.
+        self._vanished: dict[UUID, PointTopic] = {}
+        view.on_change(self._on_change)
+
+    def _on_change(self, change: Change) -> None:
+        old = change.old
+        if isinstance(old, PartitionSet) and change.new is None and not old.deleting:
+            count = old.first_partition + len(old.partitions)
+            known = self._vanished.get(old.topic_id, PointTopic("", 0))
+            self._vanished[old.topic_id] = PointTopic(old.topic_name, max(count, known.partitions))
+            for topic_id in self._vanished.keys() & self._view.purged_ids:
+                del self._vanished[topic_id]
+
+    @property
+    def interval_ms(self) -> int:
+        """The interval between points, or 0 if they should be off."""
+        config, view = self._config, self._view
+        if view.format_version < FORMAT_6:
+            return 0
+        if config.tiering_restore_point_interval_ms >= 0:
+            return config.tiering_restore_point_interval_ms
+        uses_transactions = TRANSACTION_STATE in view.topics or (view.state and view.state.uses_transactions)
+        return max(config.tiering_max_unuploaded_age_ms, MIN_DEFAULT_INTERVAL_MS) if uses_transactions else 0
+
+    def request(self) -> None:
+        """Begin an attempt as soon as possible."""
+        self._requested.set()
+
+    def flush_problem(self, flush_id: str) -> str | None:
+        """Request a point for a flush. Return None once it needs to wait no longer, and else what blocks the point."""
+        if self._flush[0] != flush_id:
+            self._flush = flush_id, self._sequence + 1
+            self.request()
+        if self._stored_sequence >= self._flush[1] or not self._has_work():
+            return None
+        return self._problem
+
+    def _has_work(self) -> bool:
+        if self._epoch() is None or self._view.state is None or not self._view.leases:
+            return False
+        points = points_of(self._view.state)
+        return bool(
+            self.interval_ms or ((points.protects or points.interval_ms) and not self._is_terminating)
+        )
+
+    @property
+    def _is_terminating(self) -> bool:
+        """Whether the Cluster is being deleted. Its objects and brokers then vanish, which must not cost it its point."""
+        cluster = self._view.cluster
+        return cluster is None or cluster.meta.deletion_timestamp is not None
+
+    async def run(self) -> None:
+        """Take points until cancelled."""
+        while True:
+            await self._view.wait_until(lambda _: self._has_work())
+            epoch, points = self._epoch(), points_of(self._view.state)
+            pause_s = 0.0
+            if points.taken_at_ms:
+                pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
+            await self._pause(pause_s)
+            while epoch is not None and epoch == self._epoch() and self._has_work():
+                self._requested.clear()
+                await self._pause(await self._take_turn(epoch))
+
+    async def _pause(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._requested.wait()
+
+    async def _take_turn(self, epoch: int) -> float:
+        """Take or withdraw a point, and return the time until the next turn."""
+        began, interval_ms = self._clock.monotonic(), self.interval_ms
+        longest_s = min(interval_ms / 1000 * RETRY_SHARE or LONGEST_RETRY_S, LONGEST_RETRY_S)
+        try:
+            if interval_ms:
+                await self._take_point(epoch, interval_ms)
+            else:
+                await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
+        except CoverageError as error:
+            logger.info(
+                "the restore point is postponed, because it would not cover all partitions: %s", error
+            )
+            self._setbacks, self._problem = self._setbacks + 1, str(error)
+            return longest_s
+        except _FAILURES as error:
+            with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
+                await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
+            return min(self._backoff.next_s(), longest_s)
+        self._failures = self._setbacks = 0
+        self._problem = ""
+        self._backoff.reset()
+        return began + (interval_ms / 1000 * PERIOD_SHARE or 1.0) - self._clock.monotonic()
+
+    async def _report_failure(self, epoch: int, problem: str) -> None:
+        """Publish a failure that has repeated, and withdraw a point that is too old, so that deletions resume."""
+        self._failures += 1
+        is_repeated = self._failures >= REPORT_AFTER_FAILURES
+        logger.log(
+            logging.WARNING if is_repeated else logging.INFO, "no restore point was taken: %s", problem
+        )
+        if not is_repeated:
+            return
+        self._problem = problem
+        points = await self._annotate(epoch, problem=problem)
+        is_expired = points.age_ms(self._clock.now_ms()) > _lifetime_ms(points.interval_ms)
+        if points.protects and is_expired and not self._is_terminating:
+            await self._withdraw(epoch, f"no newer point could be taken: {problem}")
+
+    async def _take_point(self, epoch: int, interval_ms: int) -> None:
+        name = self._next_name(epoch)
+        previous = await self._load_previous(name)
+        points = points_of(self._view.state)
+        since_ms = points.since_ms if points.interval_ms else self._clock.now_ms()
+        await self._annotate(epoch, protects=True, interval_ms=interval_ms, since_ms=since_ms)
+        is_strict = self._setbacks < MAX_SETBACKS or self._is_terminating
+        taken_at_ms = self._clock.now_ms()
+        with contextlib.closing(self._open_links()) as links:
+            attempt = Attempt(
+                name,
+                links,
+                self._view,
+                known_topics={**self._vanished, **previous.topics},
+                may_omit=previous.uncovered if is_strict else None,
+            )
+            # The attempt has just read the view, and verifies these leader epochs after the cut.
+            if epoch != self._epoch():
+                raise AttemptError("another broker takes the points now")
+            await attempt.run(interval_ms)
+        expires_at_ms = taken_at_ms + _lifetime_ms(interval_ms)
+        await self._put(
+            Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
+        )
+        uncovered = attempt.describe(attempt.uncovered)
+        await self._annotate(
+            epoch,
+            name=tuple(name),
+            taken_at_ms=taken_at_ms,
+            uncovered_count=sum(
+                reason != OPTED_OUT and key[0] in attempt.topics for key, reason in attempt.uncovered.items()
+            ),
+            uncovered=tuple(uncovered[:MAX_UNCOVERED_TEXTS]),
+            problem="",
+        )
+        self._stored_sequence = name.sequence
+        if uncovered:
+            logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
+        await self._collect(name)
+
+    async def _withdraw(self, epoch: int, reason: str, **changes: Any) -> None:
+        """Store a point that covers nothing, and only then let the brokers delete without waiting."""
+        name = self._next_name(epoch)
+        await self._load_previous(name)
+        await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
+        await self._annotate(
+            epoch, protects=False, name=(), taken_at_ms=0, uncovered_count=0, uncovered=(), **changes
+        )
+        logger.warning("the restore point is withdrawn, because %s", reason)
+        await self._collect(name)
+
+    def _next_name(self, epoch: int) -> PointName:
+        self._sequence += 1
+        return PointName(epoch, self._sequence)
+
+    async def _load_previous(self, name: PointName) -> Point:
+        """Return the highest point, or an empty one. This also keeps commits from being held while the bucket is down."""
+        try:
+            previous = await load_newest_point(self._tiering.store, self._tiering.cluster_id)
+        except UnsupportedVersion:
+            raise
+        except FormatError as error:
+            logger.error("replacing a damaged restore point: %s", error)
+            previous = None
+        if previous is not None and previous.name >= name:
+            raise AttemptError(
+                f"the bucket has a point of epoch {previous.name.epoch}, which outranks this broker's"
+            )
+        return previous or Point(PointName(0, 0), 0)
+
+    async def _put(self, point: Point) -> None:
+        await self._tiering.store.put(point.name.key(self._tiering.cluster_id), (encode_point(point),))
+
+    async def _collect(self, stored: PointName) -> None:
+        try:
+            await collect_points(self._tiering.store, self._tiering.cluster_id, stored)
+        except ObjectStoreError as error:
+            logger.warning("cannot delete older restore points; the next point retries: %s", error)
+
+    async def _annotate(self, epoch: int, **changes: Any) -> PointState:
+        """Change fields of the annotation, and return it. Raises AttemptError if a successor has written it."""
+
+        async def attempt() -> PointState:
+            obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
+            former = points_of(ClusterState.from_object(obj))
+            if former.epoch > epoch:
+                raise AttemptError("another broker takes the points now")
+            points = former._replace(epoch=epoch, **changes)
+            if points != former:
+                await swap_annotation(
+                    self._store, CLUSTER_STATE, obj, ANNOTATION_RESTORE_POINT, to_annotation(points)
+                )
+            return points
+
+        return await retry_on_conflict(attempt)
+
+
+def _lifetime_ms(interval_ms: int) -> int:
+    """Return how long a point may remain the newest before it is withdrawn."""
+    return max(LIFETIME_INTERVALS * interval_ms, MIN_LIFETIME_MS)
