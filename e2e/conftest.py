@@ -42,8 +42,8 @@ def pytest_ignore_collect(config: pytest.Config) -> bool | None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    # The upgrade test replaces the installation that the other tests share.
-    items.sort(key=lambda item: item.path.name != "test_upgrade.py")
+    # These tests replace the installation that the other tests share.
+    items.sort(key=lambda item: item.path.name not in ("test_openshift.py", "test_upgrade.py"))
 
 
 _measured: list[Measured] = []

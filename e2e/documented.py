@@ -1,4 +1,4 @@
-"""Runs the commands of the install and upgrade guides word for word, so that the guides cannot differ from what is tested.
+"""Runs the commands of the install, platform and upgrade guides word for word, so that they cannot differ from the tests.
 
 A tested block is the `console` block after `<!-- tested: NAME -->`. The guides set REPOSITORY and TAG in the shell.
 """
@@ -12,8 +12,8 @@ import textwrap
 
 from e2e.environment import ROOT, Environment
 
-PAGES = (ROOT / "docs" / "guides" / "install.md", ROOT / "docs" / "guides" / "upgrade.md")
-BLOCKS = ("install", "upgrade-operator", "upgrade-brokers")
+PAGES = tuple(ROOT / "docs" / "guides" / f"{name}.md" for name in ("install", "platforms", "upgrade"))
+BLOCKS = ("install", "install-openshift", "create", "uninstall", "upgrade-operator", "upgrade-brokers")
 _TIMEOUT_S = 900.0
 _PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'
 

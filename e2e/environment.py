@@ -43,6 +43,7 @@ class Hooks:
     - `node-off NODE` cuts a node's power. `node-on NODE` restores it and returns when the kubelet responds.
     - `signal NODE CONTAINER SIGNAL` signals the first process of a container, identified by its id in the pod's status.
     - `api-down` kills the API server. `api-up` restarts it and returns when it responds.
+    - `make-volume PATH GROUP` creates a directory for a hostPath volume that the group may write to. Only the lab has it.
     """
 
     program: str

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
+import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import IO, Any, TypeVar
 
 import kubernetes
@@ -30,6 +32,13 @@ class Kube:
     def kubectl(self, *arguments: str, stdin: IO[bytes] | None = None, timeout_s: float = 120.0) -> str:
         """Run kubectl with `stdin` as its input, and return its output. Raises AssertionError with its error output."""
         return self._run(self.environment.kubectl, arguments, stdin, timeout_s)
+
+    def with_objects(self, objects: Sequence[dict[str, Any]], *arguments: str) -> str:
+        """Run a kubectl command such as `apply` on these objects. Raises AssertionError with its error output."""
+        with tempfile.TemporaryFile() as file:
+            file.write(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}).encode())
+            file.seek(0)
+            return self.kubectl(*arguments, "--filename=-", stdin=file)
 
     def helm(self, *arguments: str, timeout_s: float = 300.0) -> str:
         """Run helm and return its output. Raises AssertionError with its error output."""

@@ -7,6 +7,7 @@ DEPLOYMENT = "strandline-operator"
 # The tests delete these namespaces. The last three are those of the docs and examples.
 TEST_NAMESPACES = (
     "strandline-e2e",
+    "strandline-gateway",
     "strandline-mistakes",
     "strandline-pods",
     "strandline-recovery",

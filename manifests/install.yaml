@@ -695,12 +695,44 @@ spec:
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
-                      - rule: "!has(self.externalTrafficPolicy) || (has(self.type) && self.type != 'ClusterIP')"
+                      - rule: "!has(self.externalTrafficPolicy) || (has(self.type) && self.type in ['NodePort', 'LoadBalancer'])"
                         reason: FieldValueInvalid
                         message: externalTrafficPolicy applies only to types NodePort and LoadBalancer; remove it, or change the type
-                      - rule: "!has(self.advertisedPort) || has(self.nodePort)"
+                      - rule: "!has(self.advertisedPort) || has(self.nodePort) || self.type == 'TLSRoute'"
                         reason: FieldValueInvalid
                         message: advertisedPort must be forwarded to a fixed node port; set nodePort too
+                      - rule: >-
+                          self.type != 'ClusterIP' || !(has(self.serviceAnnotations) || has(self.bootstrapServiceAnnotations) ||
+                          has(self.brokerServiceAnnotations))
+                        reason: FieldValueInvalid
+                        message: a ClusterIP listener has no Services of its own; remove the annotations, or change the type
+                      - rule: self.type == 'LoadBalancer' || !(has(self.loadBalancerClass) || has(self.loadBalancerSourceRanges))
+                        reason: FieldValueInvalid
+                        message: >-
+                          loadBalancerClass and loadBalancerSourceRanges apply only to type LoadBalancer; remove them, or change
+                          the type
+                      - rule: >-
+                          self.type != 'LoadBalancer' || oldSelf.type != 'LoadBalancer' ||
+                          (has(self.loadBalancerClass) ? self.loadBalancerClass : '') ==
+                          (has(oldSelf.loadBalancerClass) ? oldSelf.loadBalancerClass : '')
+                        reason: FieldValueInvalid
+                        message: Kubernetes cannot change the class of a load balancer; add a listener with another name and port
+                      - rule: "!has(self.bootstrapHost) || self.type in ['LoadBalancer', 'TLSRoute']"
+                        reason: FieldValueInvalid
+                        message: bootstrapHost applies only to types LoadBalancer and TLSRoute; remove it, or change the type
+                      - rule: "!has(self.parentRefs) || self.type == 'TLSRoute'"
+                        reason: FieldValueInvalid
+                        message: parentRefs applies only to type TLSRoute; remove it, or change the type
+                      - rule: self.type != 'TLSRoute' || (has(self.parentRefs) && has(self.bootstrapHost) && has(self.tls))
+                        reason: FieldValueInvalid
+                        message: type TLSRoute needs parentRefs, bootstrapHost and tls.secretName
+                      - rule: >-
+                          self.type != 'TLSRoute' || (has(self.advertisedHost) && self.advertisedHost.contains('%d') &&
+                          self.advertisedHost.matches('^([a-z0-9.-]|%d)+$'))
+                        reason: FieldValueInvalid
+                        message: >-
+                          the gateway selects a broker by its host name; set advertisedHost to a lower-case DNS name with %d, such
+                          as broker-%d.kafka.example.org
                     properties:
                       name:
                         description: Kafka listener name, in upper case.
@@ -714,10 +746,103 @@ spec:
                         minimum: 1024
                         maximum: 65535
                       type:
-                        description: Type of the Services that expose the listener.
+                        description: >-
+                          How the listener is exposed: by Services of this type, or with TLSRoute through one address of a Gateway
+                          API gateway. TLSRoute needs the chart value brokers.tlsRoutes.
                         type: string
-                        enum: [ClusterIP, NodePort, LoadBalancer]
+                        enum: [ClusterIP, NodePort, LoadBalancer, TLSRoute]
                         default: ClusterIP
+                      serviceAnnotations:
+                        description: >-
+                          Annotations of all Services of an external listener, such as those that make a load balancer internal.
+                        type: object
+                        maxProperties: 64
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                      bootstrapServiceAnnotations:
+                        description: >-
+                          Annotations of the listener's bootstrap Service. They override serviceAnnotations.
+                        type: object
+                        maxProperties: 64
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                      brokerServiceAnnotations:
+                        description: >-
+                          Annotations of each broker's Service; "%d" in a value is replaced by the broker id. They override
+                          serviceAnnotations.
+                        type: object
+                        maxProperties: 64
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                      loadBalancerClass:
+                        description: The controller that provides the load balancers. It cannot be changed later.
+                        type: string
+                        minLength: 1
+                        maxLength: 317
+                      loadBalancerSourceRanges:
+                        description: >-
+                          Address ranges, such as 10.0.0.0/8, from which the load balancers accept clients. Unset means all
+                          addresses.
+                        type: array
+                        minItems: 1
+                        maxItems: 128
+                        x-kubernetes-list-type: atomic
+                        items:
+                          type: string
+                          pattern: ^[0-9A-Fa-f.:]+/[0-9]{1,3}$
+                          maxLength: 49
+                      bootstrapHost:
+                        description: >-
+                          DNS name with which clients bootstrap. Type TLSRoute needs it. For type LoadBalancer, it replaces the
+                          address of the bootstrap Service in the status and in the Secrets of Users.
+                        type: string
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        maxLength: 253
+                      parentRefs:
+                        description: >-
+                          The Gateways to which the routes of type TLSRoute attach. Each needs a listener with protocol TLS and
+                          mode Passthrough.
+                        type: array
+                        minItems: 1
+                        maxItems: 8
+                        x-kubernetes-list-type: atomic
+                        items:
+                          type: object
+                          required: [name]
+                          properties:
+                            name:
+                              description: Name of the Gateway.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                            namespace:
+                              description: Namespace of the Gateway. Unset means the Cluster's namespace.
+                              type: string
+                              minLength: 1
+                              maxLength: 63
+                            sectionName:
+                              description: Name of one listener of the Gateway. Unset means every listener that matches.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: Port of the Gateway's listeners to attach to.
+                              type: integer
+                              format: int32
+                              minimum: 1
+                              maximum: 65535
+                            group:
+                              description: API group of the parent. Unset means gateway.networking.k8s.io.
+                              type: string
+                              maxLength: 253
+                            kind:
+                              description: Kind of the parent, such as ListenerSet. Unset means Gateway.
+                              type: string
+                              minLength: 1
+                              maxLength: 63
                       externalTrafficPolicy:
                         description: >-
                           Policy of the listener's Services. Local preserves client addresses for ACLs and connection limits.
@@ -743,7 +868,8 @@ spec:
                       advertisedPort:
                         description: >-
                           Port that broker 0 advertises instead of its node port; broker i advertises advertisedPort + i.
-                          Use it when a port mapping or a proxy forwards to the node ports.
+                          Use it when a port mapping or a proxy forwards to the node ports. For type TLSRoute, it is the gateway's
+                          port, which all brokers advertise; unset means 443.
                         type: integer
                         format: int32
                         minimum: 1
@@ -2220,11 +2346,23 @@ spec:
                         description: Name of the listener.
                         type: string
                       type:
-                        description: Service type of the listener.
+                        description: Type of the listener.
                         type: string
                       bootstrap:
                         description: Bootstrap addresses. Unset until the listener has an address.
                         type: string
+                      dnsNames:
+                        description: DNS names that the certificate of a listener with tls must cover.
+                        type: array
+                        x-kubernetes-list-type: atomic
+                        items:
+                          type: string
+                      ipAddresses:
+                        description: IP addresses that the certificate of a listener with tls must cover.
+                        type: array
+                        x-kubernetes-list-type: atomic
+                        items:
+                          type: string
                 topics:
                   description: Number of topics, excluding internal topics.
                   type: integer

@@ -55,6 +55,9 @@ brokers:
   # Allow password authentication (scram-sha-512). This permits the operator to read and update Secrets. It does so for
   # its own Secrets, and reads a listener's CA certificate for Users. If false, the operator can only create Secrets.
   passwords: true
+  # Allow listeners of type TLSRoute. This permits the operator to manage TLSRoutes, so users who may edit a Cluster can
+  # claim host names on every Gateway that accepts routes from their namespace.
+  tlsRoutes: false
   # Node labels that Clusters may use as racks (spec.rack.topologyKey). A trailing `*` matches any suffix. The label
   # values become visible to users who cannot read Nodes.
   rackKeys: [topology.kubernetes.io/*, kubernetes.io/hostname]

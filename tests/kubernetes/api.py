@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -39,9 +39,9 @@ async def post(api: KubernetesApi, path: str, body: dict[str, Any]) -> Any:
     return await api.request("POST", path, body=orjson.dumps(body))
 
 
-async def install_definitions(api: KubernetesApi) -> None:
-    """Create or replace the CustomResourceDefinitions of this source tree, and wait until they are served."""
-    for path in sorted(CRDS.glob("*.yaml")):
+async def install_definitions(api: KubernetesApi, paths: Sequence[Path] = ()) -> None:
+    """Create or replace CustomResourceDefinitions, by default those of this source tree, and wait until they are served."""
+    for path in paths or sorted(CRDS.glob("*.yaml")):
         wanted = yaml.safe_load(path.read_text())
         name, collection = wanted["metadata"]["name"], served_at(wanted)
         try:

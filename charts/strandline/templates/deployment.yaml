@@ -74,6 +74,10 @@ spec:
             {{- end }}
             - name: STRANDLINE_OPERATOR_NETWORK_POLICY
               value: {{ dig "networkPolicy" "" $brokers | quote }}
+            {{- if $brokers.tlsRoutes }}
+            - name: STRANDLINE_OPERATOR_TLS_ROUTES
+              value: "true"
+            {{- end }}
             - name: STRANDLINE_OPERATOR_RACK_KEYS
               value: {{ join "," $brokers.rackKeys | quote }}
             {{- with $brokers.podTemplate }}

@@ -34,6 +34,8 @@ class Reason(StrEnum):
     TOO_MANY_PARTITIONS = "TooManyPartitions"
     NOT_SUPPORTED = "NotSupported"
     NO_LISTENER = "NoListener"
+    UNAUTHENTICATED_LISTENER = "UnauthenticatedListener"
+    ROUTES_NOT_READY = "RoutesNotReady"
     CLUSTER_NOT_FOUND = "ClusterNotFound"
     NAMESPACE_NOT_ALLOWED = "NamespaceNotAllowed"
     OUTSIDE_TENANT = "OutsideTenant"

@@ -33,7 +33,7 @@ from strandline_broker.cluster.model import (
     cluster_state_name,
 )
 from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
-from strandline_broker.cluster.user_credentials import credentials_secret_name
+from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush
@@ -160,11 +160,19 @@ async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) 
 
 
 async def _disown_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
-    """Make the Cluster the owner of the credentials Secret, because the operator may not delete Secrets itself."""
+    """Make the Cluster the owner of the credentials Secret, because the operator may not delete Secrets itself.
+
+    OpenShift denies that change to a subject that may not delete the object. The Secret then stays, without any user.
+    """
     owner = {"apiVersion": API_VERSION, "kind": CLUSTER, "name": name, "uid": uid}
-    patch = {"metadata": {"ownerReferences": [owner]}}
+    secret = credentials_secret_name(name)
     try:
-        await client.merge("Secret", namespace, credentials_secret_name(name), patch)
+        try:
+            await client.merge("Secret", namespace, secret, {"metadata": {"ownerReferences": [owner]}})
+        except Denied:
+            stored = await client.get("Secret", namespace, secret) or {}
+            data = dict.fromkeys(stored.get("data") or ()) | new_credentials_secret(name)["data"]
+            await client.merge("Secret", namespace, secret, {"data": data})
     except (ApiRejection, Denied) as error:
         if not (isinstance(error, ApiRejection) and error.code == 404):
             logger.warning("the credentials of users of Cluster %s/%s stay: %s", namespace, name, error)

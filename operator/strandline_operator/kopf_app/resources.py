@@ -37,6 +37,7 @@ from strandline_operator.controller.conditions import (
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
+from strandline_operator.kopf_app.listeners import authentication_problems, read_routes, route_problems
 from strandline_operator.kopf_app.restore import (
     authorization_problems,
     is_restore_possible,
@@ -54,7 +55,13 @@ from strandline_operator.kubernetes.addresses import (
     needs_node,
     placement,
 )
-from strandline_operator.kubernetes.blueprint import TMP_VOLUME, Blueprint, OperatorSettings, blueprint_of
+from strandline_operator.kubernetes.blueprint import (
+    TLS_ROUTE,
+    TMP_VOLUME,
+    Blueprint,
+    OperatorSettings,
+    blueprint_of,
+)
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import (
@@ -236,8 +243,7 @@ class ResourceLoop:
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
         if is_restore_possible(cluster, state) or authorization_problems(blueprint, observed, state):
             return await self._restore_pass(blueprint, observed, state)
-        desired = children(blueprint)
-        await self._find_unlabelled(desired, observed)
+        desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
         steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, cluster.uid)]
         blocked = [step for step in steps if isinstance(step, Blocked)]
         template = merged_template(blueprint)
@@ -264,7 +270,8 @@ class ResourceLoop:
             *outside_problems(blueprint, blocked),
             *template_problems(template, serving=stateful_set is not None),
         ]
-        problems += [*growing, *rolling.problems]
+        unrouted = list(route_problems(blueprint, observed, route_obstacle))
+        problems += [*growing, *rolling.problems, *unrouted]
         if missing:
             problems.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
         warnings = await self._warnings(blueprint) if stateful_set is not None else {}
@@ -274,6 +281,7 @@ class ResourceLoop:
             return _FAST_POLL_S
         awaited = (
             missing
+            or unrouted
             or len(self.pods.pods) < blueprint.replicas
             or any(map(never_ran, self.pods.pods.values()))
         )
@@ -296,8 +304,9 @@ class ResourceLoop:
             and bool(blueprint.cluster.spec.get("tiering"))
             and not any(one.stalled for one in problems)
         )
-        desired = restore_children(blueprint, with_pod=with_pod)
-        await self._find_unlabelled(desired, observed)
+        desired, _ = await self._observe_desired(
+            blueprint, restore_children(blueprint, with_pod=with_pod), observed
+        )
         steps = plan(desired, observed, blueprint.cluster.uid)
         await self._execute_all(steps, observed, hold=False)
         problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
@@ -431,14 +440,24 @@ class ResourceLoop:
                 found["StatefulSet", name] = {**unlabelled, "kind": "StatefulSet"}
         return found
 
-    async def _find_unlabelled(self, desired: list[Object], observed: dict[Key, Object]) -> None:
-        """Read the desired objects that the label did not select. They may exist and belong to another owner."""
+    async def _observe_desired(
+        self, blueprint: Blueprint, desired: list[Object], observed: dict[Key, Object]
+    ) -> tuple[list[Object], str]:
+        """Add the routes to `observed`, and the desired objects that lack the label, which may have another owner.
+
+        Returns the desired objects that can be applied, and why routes cannot be applied, or an empty string.
+        """
+        routes = await read_routes(self._client, blueprint)
+        observed |= routes.found
+        if routes.obstacle:
+            desired = [obj for obj in desired if obj["kind"] != TLS_ROUTE]
         for obj in desired:
             if key_of(obj) not in observed:
                 kind, name = key_of(obj)
                 found = await self._client.get(kind, self._namespace, name)
                 if found is not None:
                     observed[key_of(obj)] = {**found, "kind": kind}
+        return desired, routes.obstacle
 
     async def _ensure_token(self, blueprint: Blueprint) -> None:
         """Create the inter-broker Secret if it is missing. It is never changed or logged.
@@ -565,7 +584,8 @@ def _spec_version(obj: object) -> tuple[int, bool] | None:
 
 
 def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
-    """Yield the parts of the spec that cannot be applied, and foreign objects that block the Cluster's own."""
+    """Yield the parts of the spec that are unsafe or cannot be applied, and foreign objects with conflicting names."""
+    yield from authentication_problems(blueprint)
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (

@@ -2,11 +2,13 @@
 
 Brokers have no permission to read Nodes. The operator therefore writes each broker's rack and external addresses to a
 pod annotation (`placement`). The broker reads the annotation as a file through the downward API and reloads it when it
-changes (ADR 8). The Cluster's status lists the bootstrap addresses of each listener.
+changes (ADR 8). The Cluster's status lists the bootstrap addresses of each listener, and the names that its certificate
+needs.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -17,6 +19,7 @@ from strandline_operator.kubernetes.blueprint import (
     LOAD_BALANCER,
     NO_AUTHENTICATION,
     NODE_PORT,
+    TLS_ROUTE,
     Blueprint,
     ClientListener,
     bounded_name,
@@ -99,6 +102,8 @@ def _address(
     port: int | None
     if listener.type == LOAD_BALANCER:
         host, port = host or balancer_host(service), listener.port
+    elif listener.type == TLS_ROUTE:
+        port = listener.client_port
     else:
         host, port = host or (node_address(node) if node is not None else None), _node_port(service)
         if listener.advertised_port is not None:
@@ -136,7 +141,7 @@ def host_and_port(host: str, port: int) -> str:
 def listener_statuses(
     blueprint: Blueprint, services: Mapping[str, Object], pods: Iterable[Object]
 ) -> tuple[dict[str, Any], ...]:
-    """Return the name, type and bootstrap addresses (if any yet) of each listener.
+    """Return the name, type and bootstrap addresses (if any yet) of each listener, and the names for its certificate.
 
     `services` are the Cluster's Services by name. A NodePort listener lists the addresses of the first few pods.
     """
@@ -147,6 +152,9 @@ def listener_statuses(
         addresses = _addresses(blueprint, listener, services, advertised)
         if addresses:
             status["bootstrap"] = ",".join(addresses)
+        if listener.tls_secret:
+            for host in dict.fromkeys(_certificate_hosts(blueprint, listener, services, advertised)):
+                status.setdefault("ipAddresses" if _is_ip_address(host) else "dnsNames", []).append(host)
         found.append(status)
     return tuple(found)
 
@@ -182,13 +190,50 @@ def _addresses(
 ) -> list[str]:
     if listener.type == CLUSTER_IP:
         return [_internal_address(blueprint, listener)]
-    if listener.type == LOAD_BALANCER:
-        service = services.get(bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}"))
-        host = balancer_host(service) if service is not None else None
-        return [host_and_port(host, listener.port)] if host else []
+    if listener.type != NODE_PORT:
+        host = _bootstrap_host(blueprint, listener, services)
+        return [host_and_port(host, listener.client_port)] if host else []
     places = (place.get(listener.name) for place in advertised)
     found = dict.fromkeys(host_and_port(place["host"], place["port"]) for place in places if place)
     return list(found)[:_MAX_ADDRESSES]
+
+
+def _bootstrap_host(
+    blueprint: Blueprint, listener: ClientListener, services: Mapping[str, Object]
+) -> str | None:
+    return listener.bootstrap_host or balancer_host(
+        services.get(bootstrap_service_name(blueprint, listener), {})
+    )
+
+
+def _certificate_hosts(
+    blueprint: Blueprint,
+    listener: ClientListener,
+    services: Mapping[str, Object],
+    advertised: Iterable[Mapping[str, Any]],
+) -> list[str]:
+    """Return the hosts that clients of a listener connect to, as far as they are known."""
+    brokers = [listener.advertised_host_of(broker_id) for broker_id in blueprint.broker_ids]
+    if listener.type == CLUSTER_IP:
+        short = blueprint.bootstrap_service
+        in_namespace = f"{short}.{blueprint.namespace}"
+        hosts: list[str | None] = [short, in_namespace, f"{in_namespace}.svc", blueprint.service_host(short)]
+        defaults = [f"*.{blueprint.service_host(blueprint.headless_service)}"]
+    else:
+        hosts = [_bootstrap_host(blueprint, listener, services)]
+        # The Services have their addresses before the pods exist, and the pods wait for the certificate.
+        names = (broker_service_name(blueprint, listener, broker_id) for broker_id in blueprint.broker_ids)
+        defaults = [balancer_host(services.get(name, {})) or "" for name in names]
+        defaults += [place[listener.name]["host"] for place in advertised if listener.name in place]
+    return [host for host in (*hosts, *(brokers if listener.advertised_host else defaults)) if host]
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _internal_address(blueprint: Blueprint, listener: ClientListener) -> str:
@@ -203,6 +248,11 @@ def _advertised(pod: Object) -> Mapping[str, Any]:
     except (ValueError, AttributeError):
         return {}  # The annotation was overwritten. The operator will restore it.
     return found
+
+
+def bootstrap_service_name(blueprint: Blueprint, listener: ClientListener) -> str:
+    """Return the name of an external listener's bootstrap Service."""
+    return bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}")
 
 
 def broker_service_name(blueprint: Blueprint, listener: ClientListener, broker_id: int) -> str:

@@ -4,7 +4,7 @@
 
 ClusterIP listeners advertise each pod's DNS name. The addresses of NodePort and LoadBalancer listeners are known only
 after the node and the Service have one. Brokers start with the DNS name and switch when the operator has written the
-annotation of `addresses.placement`.
+annotation of `addresses.placement`. A TLSRoute listener advertises one host name per broker, with the gateway's port.
 
 An operator upgrade must not restart brokers. `blueprint_of` therefore keeps a Cluster's running image, pod template and
 configuration, even if this version would generate them differently, until the spec or the installation's values change.
@@ -51,6 +51,8 @@ INTERNAL_LISTENER: Final = "INTER-BROKER"
 CLUSTER_IP: Final = "ClusterIP"
 NODE_PORT: Final = "NodePort"
 LOAD_BALANCER: Final = "LoadBalancer"
+TLS_ROUTE: Final = "TLSRoute"
+_DEFAULT_GATEWAY_PORT: Final = 443
 NO_AUTHENTICATION: Final = "none"
 SCRAM: Final = "scram-sha-512"
 CLIENT_CERTIFICATE: Final = "tls"
@@ -72,7 +74,7 @@ _MAX_LABEL_LENGTH: Final = 63
 # `kubectl rollout restart` owns this annotation, so the operator does not apply it.
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 # These settings describe the operator itself, and are excluded from the settings digest.
-_OWN_SETTINGS = ("image", "identity", "namespace", "own_namespace", "clusters_at_once")
+_OWN_SETTINGS = ("image", "identity", "namespace", "own_namespace", "clusters_at_once", "tls_routes")
 # These decide whether a pod template is accepted, and never change an accepted one.
 _PERMISSION_SWITCHES = ("allow_host_path", "allow_privileged", "allow_root")
 _PERMISSIONS = (*_PERMISSION_SWITCHES, "allowed_capabilities")
@@ -92,6 +94,19 @@ NOT_IN_PODS: Final = frozenset(
         "tenants",
     }
 )
+# Fields of a listener that affect only its Services and routes. A field that an earlier version had must not be added,
+# because that would change the digests of existing Clusters.
+_LISTENER_FIELDS_NOT_IN_PODS: Final = frozenset(
+    {
+        "serviceAnnotations",
+        "bootstrapServiceAnnotations",
+        "brokerServiceAnnotations",
+        "loadBalancerClass",
+        "loadBalancerSourceRanges",
+        "bootstrapHost",
+        "parentRefs",
+    }
+)
 _BY_OPERATOR = "operator"
 _BY_CLUSTER = "cluster"
 
@@ -108,8 +123,8 @@ class OperatorSettings:
     `cluster_domain` is the DNS domain of Services. `volume_permissions` adds a root init container that changes the
     owner of each volume, for storage that ignores fsGroup (hostPath). `platform_assigns_ids` leaves the user, the group
     and fsGroup of pods unset. `rack_keys` are the node labels that Clusters may use as racks. `clusters_at_once` limits
-    how many Clusters restart brokers concurrently after the operator or its settings change. The `allow` fields make up
-    `pod_permissions`.
+    how many Clusters restart brokers concurrently after the operator or its settings change. `tls_routes` means that the
+    operator has permissions for TLSRoutes. The `allow` fields make up `pod_permissions`.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.1.0"
@@ -123,6 +138,7 @@ class OperatorSettings:
     volume_permissions: bool = False
     platform_assigns_ids: bool = False
     network_policy: bool = True
+    tls_routes: bool = False
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
     clusters_at_once: int = 1
     allow_host_path: bool = False
@@ -168,7 +184,13 @@ class OperatorSettings:
 
 def _converted(name: str, text: str) -> Any:
     key = f"{ENVIRONMENT_PREFIX}{name.upper()}"
-    if name in ("volume_permissions", "platform_assigns_ids", "network_policy", *_PERMISSION_SWITCHES):
+    if name in (
+        "volume_permissions",
+        "platform_assigns_ids",
+        "network_policy",
+        "tls_routes",
+        *_PERMISSION_SWITCHES,
+    ):
         if text.lower() not in ("true", "false"):
             raise SettingsError(f"{key}: {text!r} is neither true nor false")
         return text.lower() == "true"
@@ -195,7 +217,8 @@ class ClientListener:
 
     `client_ca_secret` has the CA of client certificates. `issuer` is an external OAuth issuer, or None for Kubernetes;
     `audience` and `issuer_ca_bundle` apply to an external issuer. `node_port` and `advertised_port` are broker 0's
-    ports.
+    ports, but all brokers of a TLSRoute listener advertise the same port. `bootstrap_annotations` and
+    `broker_annotations` are those of the two kinds of Services. `parent_refs` are the Gateways of a TLSRoute listener.
     """
 
     name: str
@@ -211,6 +234,12 @@ class ClientListener:
     audience: str | None = None
     issuer_ca_bundle: Mapping[str, str] | None = field(default=None, hash=False)
     traffic_policy: str | None = None
+    bootstrap_host: str | None = None
+    bootstrap_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
+    broker_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
+    balancer_class: str | None = None
+    source_ranges: tuple[str, ...] = ()
+    parent_refs: tuple[Mapping[str, Any], ...] = field(default=(), hash=False)
 
     @property
     def slug(self) -> str:
@@ -220,8 +249,13 @@ class ClientListener:
 
     @property
     def external(self) -> bool:
-        """Whether each broker has its own Service for this listener."""
-        return self.type in (NODE_PORT, LOAD_BALANCER)
+        """Whether the listener is for clients outside the Kubernetes cluster. Each broker then has its own Service."""
+        return self.type in (NODE_PORT, LOAD_BALANCER, TLS_ROUTE)
+
+    @property
+    def client_port(self) -> int:
+        """The port that clients connect to, unless they use node ports."""
+        return (self.advertised_port or _DEFAULT_GATEWAY_PORT) if self.type == TLS_ROUTE else self.port
 
     @property
     def security_protocol(self) -> str:
@@ -256,9 +290,19 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             advertised_port=entry.get("advertisedPort"),
             audience=(entry.get("authentication") or {}).get("audience"),
             issuer_ca_bundle=(entry.get("authentication") or {}).get("caBundle"),
+            bootstrap_host=entry.get("bootstrapHost"),
+            bootstrap_annotations=_service_annotations(entry, "bootstrapServiceAnnotations"),
+            broker_annotations=_service_annotations(entry, "brokerServiceAnnotations"),
+            balancer_class=entry.get("loadBalancerClass"),
+            source_ranges=tuple(entry.get("loadBalancerSourceRanges") or ()),
+            parent_refs=tuple(entry.get("parentRefs") or ()),
         )
         for entry in spec.get("listeners") or (_DEFAULT_LISTENER,)
     )
+
+
+def _service_annotations(entry: Mapping[str, Any], specific: str) -> dict[str, str]:
+    return {**(entry.get("serviceAnnotations") or {}), **(entry.get(specific) or {})}
 
 
 def internal_ports(listeners: tuple[ClientListener, ...]) -> tuple[int, int]:
@@ -505,12 +549,11 @@ def blueprint_of(
     present = max(brokers, default=-1) + 1
     set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
     replicas = broker_count(state, cluster.replicas, max(set_replicas, present))
-    pod_fields = {key: value for key, value in cluster.spec.items() if key not in NOT_IN_PODS}
     origin = Origin(
         cluster.meta.generation,
         _settings_digest(settings),
         checksum(settings.image),
-        spec=checksum(pod_fields),
+        spec=checksum(_pod_fields(cluster.spec)),
     )
     if existing is None:
         running = next(
@@ -546,6 +589,17 @@ def blueprint_of(
         pods=present,
         traffic_policies=first.traffic_policies,
     )
+
+
+def _pod_fields(spec: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the part of a Cluster's spec that affects the pod template or the broker configuration."""
+    found = {key: value for key, value in spec.items() if key not in NOT_IN_PODS}
+    if found.get("listeners"):
+        found["listeners"] = [
+            {key: value for key, value in entry.items() if key not in _LISTENER_FIELDS_NOT_IN_PODS}
+            for entry in found["listeners"]
+        ]
+    return found
 
 
 def _traffic_policies(observed: Mapping[tuple[str, str], Object]) -> dict[str, str]:

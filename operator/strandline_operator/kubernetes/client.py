@@ -24,6 +24,7 @@ from strandline_broker.cluster.kubernetes_api import (
 from strandline_broker.cluster.model import KINDS, NAMESPACE, Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import FIELD_MANAGER
+from strandline_operator.kubernetes.services import GATEWAY_API_VERSION
 
 logger = logging.getLogger(__name__)
 
@@ -60,6 +61,7 @@ RESOURCES: Final[dict[str, Resource]] = {
     "ServiceAccount": Resource("v1", "serviceaccounts"),
     "StatefulSet": Resource("apps/v1", "statefulsets"),
     "StorageClass": Resource("storage.k8s.io/v1", "storageclasses", namespaced=False),
+    "TLSRoute": Resource(GATEWAY_API_VERSION, "tlsroutes"),
 }
 
 

@@ -5,9 +5,7 @@ the ConfigMap, the Secret and the ServiceAccount.
 
 - **ConfigMap**: the settings that all brokers share, without secrets. Per-broker values, such as the id, come from the
   pod's environment.
-- **Services**: a headless Service gives pods their DNS names. It includes unready pods, because brokers must reach each
-  other to become ready. A bootstrap Service serves in-cluster clients. Each NodePort or LoadBalancer listener has its
-  own bootstrap Service and one Service per broker.
+- **Services and TLSRoutes**: see `services`.
 - **Role**: a broker reads the cluster state in its namespace. It writes ISR changes, its Lease, and Topics on behalf of
   Kafka admin clients. Writes are restricted by resource name where RBAC allows it. With password authentication, a
   broker also reads and patches the credentials Secret.
@@ -22,40 +20,35 @@ from __future__ import annotations
 import base64
 import json
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster.model import GROUP, LABEL_CLUSTER, Object, cluster_state_name
+from strandline_broker.cluster.model import GROUP, Object, cluster_state_name
 from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     DEFAULT_RACK_KEY,
-    broker_service_name,
     command_line_bootstrap,
     disallowed_rack_key,
     needs_placement,
 )
 from strandline_operator.kubernetes.blueprint import (
     ANNOTATION_ORIGIN,
-    CLUSTER_IP,
     CONTAINER,
     DATA_VOLUME,
     HOST_KEY,
     INTERNAL_LISTENER,
     KEEP_ANNOTATIONS,
-    LOAD_BALANCER,
-    NODE_PORT,
     OAUTH,
     PERMISSIONS_CONTAINER,
     SCRAM,
     TMP_VOLUME,
     Blueprint,
-    ClientListener,
-    bounded_name,
     checksum,
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate, merge_overlay
+from strandline_operator.kubernetes.services import HTTP_PORT_NAME, services, tls_routes
 
 CONFIG_FILE: Final = "broker.yaml"
 CONFIG_DIRECTORY: Final = "/etc/strandline/config"
@@ -78,11 +71,6 @@ TERMINATION_MESSAGE_FILE: Final = "/dev/termination-log"
 # How long a stopping broker waits for its leaderships to move.
 SHUTDOWN_TIMEOUT_MS: Final = 30_000
 PLACEMENT_WAIT_MS: Final = 10_000
-
-HTTP_PORT_NAME: Final = "http"
-POD_NAME_LABEL: Final = "statefulset.kubernetes.io/pod-name"
-LABEL_LISTENER: Final = "strandline.io/listener"
-LABEL_BROKER: Final = "strandline.io/broker-id"
 
 _READ: Final = ["get", "list", "watch"]
 _TOKEN_BYTES: Final = 32
@@ -108,6 +96,7 @@ def children(blueprint: Blueprint) -> list[Object]:
         role_binding(blueprint),
         config_map(blueprint),
         *services(blueprint),
+        *tls_routes(blueprint),
         disruption_budget(blueprint),
     ]
     if blueprint.settings.network_policy:
@@ -217,77 +206,6 @@ def service_account_name(blueprint: Blueprint) -> str:
     """Return the name of the brokers' ServiceAccount: `spec.serviceAccount.name`, or else the generated name."""
     existing = (blueprint.cluster.spec.get("serviceAccount") or {}).get("name")
     return str(existing) if existing else blueprint.set_name
-
-
-def services(blueprint: Blueprint) -> Iterator[Object]:
-    """Yield all Services."""
-    yield _headless(blueprint)
-    yield _service(blueprint, blueprint.bootstrap_service, CLUSTER_IP, blueprint.listeners)
-    for listener in blueprint.listeners:
-        if not listener.external:
-            continue
-        name = bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}")
-        policy = listener.traffic_policy
-        if policy is None and listener.type == LOAD_BALANCER:
-            # Local preserves client addresses. An existing load balancer keeps its policy, because a change can
-            # interrupt its traffic.
-            policy = blueprint.traffic_policies.get(name, "Local")
-        bootstrap = _service(blueprint, name, listener.type, (listener,))
-        for service in (
-            bootstrap,
-            *(_broker_service(blueprint, listener, one) for one in blueprint.broker_ids),
-        ):
-            if policy is not None:
-                service["spec"]["externalTrafficPolicy"] = policy
-            yield service
-
-
-def _headless(blueprint: Blueprint) -> Object:
-    ports = [_port(listener) for listener in blueprint.listeners]
-    ports.append(_named_port("inter-broker", blueprint.internal_port))
-    ports.append(_named_port(HTTP_PORT_NAME, blueprint.http_port))
-    spec = {
-        "clusterIP": "None",
-        "publishNotReadyAddresses": True,
-        "selector": blueprint.selector(),
-        "ports": ports,
-    }
-    return blueprint.object("v1", "Service", blueprint.headless_service, spec=spec)
-
-
-def _service(blueprint: Blueprint, name: str, kind: str, listeners: tuple[ClientListener, ...]) -> Object:
-    spec: dict[str, Any] = {
-        "type": kind,
-        "selector": blueprint.selector(),
-        "ports": [_port(listener) for listener in listeners],
-    }
-    return blueprint.object("v1", "Service", name, spec=spec)
-
-
-def _broker_service(blueprint: Blueprint, listener: ClientListener, broker_id: int) -> Object:
-    pod = blueprint.pod_name(broker_id)
-    service = _service(
-        blueprint, broker_service_name(blueprint, listener, broker_id), listener.type, (listener,)
-    )
-    service["metadata"]["labels"] |= {LABEL_LISTENER: listener.name, LABEL_BROKER: str(broker_id)}
-    spec = service["spec"]
-    spec["selector"] = {LABEL_CLUSTER: blueprint.name, POD_NAME_LABEL: pod}
-    # Clients need this particular broker, which returns its own error if it cannot serve them.
-    spec["publishNotReadyAddresses"] = True
-    if listener.node_port is not None:
-        spec["ports"][0]["nodePort"] = listener.node_port + broker_id
-    if listener.type == NODE_PORT and listener.advertised_host is None:
-        # The broker advertises its own node, so traffic needs no second hop.
-        spec["externalTrafficPolicy"] = "Local"
-    return service
-
-
-def _port(listener: ClientListener) -> dict[str, Any]:
-    return _named_port(f"kafka-{listener.slug}"[:63].rstrip("-"), listener.port)
-
-
-def _named_port(name: str, port: int) -> dict[str, Any]:
-    return {"name": name, "port": port, "targetPort": port, "protocol": "TCP"}
 
 
 def disruption_budget(blueprint: Blueprint) -> Object:
@@ -640,7 +558,7 @@ def _advertised(blueprint: Blueprint) -> str:
     for listener in blueprint.listeners:
         host = (listener.advertised_host or "").replace("$", "$$").replace("%d", "$(STRANDLINE_BROKER_ID)")
         host = f"[{host}]" if ":" in host else host
-        shown.append(f"{listener.name}://{host or own}:{listener.port}")
+        shown.append(f"{listener.name}://{host or own}:{listener.client_port}")
     shown.append(f"{INTERNAL_LISTENER}://{own}:{blueprint.internal_port}")
     return ",".join(shown)
 

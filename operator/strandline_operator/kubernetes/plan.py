@@ -17,7 +17,7 @@ from strandline_operator.validation.quantity import parse_quantity
 
 ANNOTATION_APPLIED: Final = "strandline.io/applied"
 # Kinds whose objects can become obsolete. All other objects exist as long as the Cluster does.
-REMOVABLE: Final = ("Service", "NetworkPolicy")
+REMOVABLE: Final = ("Service", "NetworkPolicy", "TLSRoute")
 
 Key = tuple[str, str]
 

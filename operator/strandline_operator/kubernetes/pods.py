@@ -19,7 +19,7 @@ from strandline_broker.cluster.model import LABEL_CLUSTER, BrokerLease, Endpoint
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import CONTAINER
 from strandline_operator.kubernetes.client import KubernetesClient, WatchEvent
-from strandline_operator.kubernetes.objects import HTTP_PORT_NAME
+from strandline_operator.kubernetes.services import HTTP_PORT_NAME
 
 logger = logging.getLogger(__name__)
 

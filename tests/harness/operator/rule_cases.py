@@ -126,6 +126,20 @@ def _login(authentication: Object, **fields: Any) -> Change:
     return lambda c: c["spec"]["listeners"][0].update(authentication=authentication, **fields)
 
 
+_BALANCER = {
+    "type": "LoadBalancer",
+    "serviceAnnotations": {"a.org/internal": "true"},
+    "loadBalancerClass": "a.org/lb",
+    "loadBalancerSourceRanges": ["10.0.0.0/8", "fd00::/8"],
+}
+_BALANCED = Case("", CLUSTER, _listener(**_BALANCER)).object()
+_ROUTE = {
+    "type": "TLSRoute",
+    "parentRefs": [{"name": "a"}],
+    "bootstrapHost": "a.org",
+    "tls": {"secretName": "s"},
+}
+
 CASES = [
     # -- Cluster: versions
     Case("an image", CLUSTER, lambda c: c["spec"].update(image="example.org/strandline:1.2.3")),
@@ -281,6 +295,20 @@ CASES = [
     Case("an advertised port alone", CLUSTER, _listener(type="NodePort", advertisedPort=9092), "set nodePort too"),
     Case("a traffic policy", CLUSTER, _listener(type="LoadBalancer", externalTrafficPolicy="Local")),
     Case("an internal policy", CLUSTER, _listener(externalTrafficPolicy="Local"), "NodePort and LoadBalancer"),
+    Case("an internal load balancer", CLUSTER, _listener(**_BALANCER)),
+    Case("an address as a range", CLUSTER, _listener(**_BALANCER | {"loadBalancerSourceRanges": ["10.0.0.1"]}), "Ranges"),
+    Case("annotations of no Service", CLUSTER, _listener(serviceAnnotations={"a": "b"}), "no Services of its own"),
+    Case("ranges of node ports", CLUSTER, _listener(**_BALANCER | {"type": "NodePort"}), "only to type LoadBalancer"),
+    Case("a new load balancer", CLUSTER, _listener(**_BALANCER), None, True),
+    Case("another class", _BALANCED, _listener(loadBalancerClass="b.org/lb"), "cannot change the class", True),
+    Case("other ranges", _BALANCED, _listener(loadBalancerSourceRanges=["10.1.0.0/16"]), None, True),
+    Case("an internal bootstrap host", CLUSTER, _listener(bootstrapHost="a.org"), "types LoadBalancer and TLSRoute"),
+    Case("a gateway", CLUSTER, _listener(**_ROUTE, advertisedHost="b%d.a.org", advertisedPort=9443)),
+    Case("a gateway of another type", CLUSTER, _listener(parentRefs=[{"name": "a"}]), "only to type TLSRoute"),
+    Case("routes alone", CLUSTER, _listener(type="TLSRoute", advertisedHost="b%d.a.org"), "needs parentRefs"),
+    Case("routes without hosts", CLUSTER, _listener(**_ROUTE), "selects a broker by its host name"),
+    Case("routes with one host", CLUSTER, _listener(**_ROUTE, advertisedHost="b.a.org"), "DNS name with %d"),
+    Case("routes in upper case", CLUSTER, _listener(**_ROUTE, advertisedHost="B%d.a.org"), "lower-case"),
     Case("two audiences", CLUSTER, _two_audiences, "need the same audience"),
     Case("a password and an issuer", CLUSTER, _login({"type": "scram-sha-512", "issuer": "https://x"}), "to type oauth"),
     Case(

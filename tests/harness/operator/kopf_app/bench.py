@@ -17,6 +17,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.loop import Controller
 from strandline_operator.kopf_app.resources import ResourceLoop
+from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 
 ROOT = "/apis/apps/v1/namespaces/shop/statefulsets/demo-broker"
@@ -25,7 +26,7 @@ PODS = "/api/v1/namespaces/shop/pods"
 
 
 class Bench:
-    def __init__(self) -> None:
+    def __init__(self, settings: OperatorSettings = SETTINGS) -> None:
         self.api = FakeApi()
         self.store = SqliteStore(":memory:")
         self.now = 100.0
@@ -43,7 +44,7 @@ class Bench:
             self.controller,
             "shop",
             "demo",
-            SETTINGS,
+            settings,
             notify=self.notices.append,
             rng=random.Random(7),
         )
@@ -79,8 +80,8 @@ class Bench:
 
 
 @contextlib.asynccontextmanager
-async def bench(**spec: Any) -> AsyncIterator[Bench]:
-    b = Bench()
+async def bench(settings: OperatorSettings = SETTINGS, /, **spec: Any) -> AsyncIterator[Bench]:
+    b = Bench(settings)
     await b.store.create(CLUSTER, new_object(CLUSTER, "demo", {"replicas": 2, **spec}))
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(work()) for work in (b.controller.run, b.loop.run, b.loop.pods.run)]

@@ -333,3 +333,20 @@ def test_the_platform_can_assign_the_ids_of_all_pods() -> None:
     assert ids(installed()) == [10001] * 5
     assert ids(rendered("--set=platformAssignsIds=true")) == []
     assert "needs fixed user" in helm("--set=platformAssignsIds=true,brokers.volumePermissions=true").stderr
+
+
+@needs_helm
+@pytest.mark.parametrize(("namespace", "kind"), [("", "ClusterRole"), ("shop", "Role")])
+def test_only_a_value_grants_access_to_tls_routes_and_to_no_other_kind(namespace: str, kind: str) -> None:
+    def grants(objects: list[Object]) -> list[tuple[str, list[str]]]:
+        rules = [(obj["kind"], rule) for obj in objects for rule in obj.get("rules", ())]
+        return [
+            (role, rule["resources"])
+            for role, rule in rules
+            if "gateway.networking.k8s.io" in rule["apiGroups"]
+        ]
+
+    assert grants(installed()) == []
+    objects = rendered(f"--set=brokers.tlsRoutes=true,watchNamespace={namespace}")
+    assert grants(objects) == [(kind, ["tlsroutes"])]
+    assert OperatorSettings.from_environment(environment(objects)).tls_routes

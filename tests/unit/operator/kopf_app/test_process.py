@@ -12,9 +12,10 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
+from strandline_broker.cluster.kubernetes_api import Denied, KubernetesApi
 from strandline_broker.cluster.model import API_VERSION, TOPIC, USER, Object, new_object
 from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.user_credentials import SALT_SECRET
 from strandline_operator.controller.actions import Notice
 from strandline_operator.kopf_app import deletion
 from strandline_operator.kopf_app.application import run_with_restarts
@@ -183,6 +184,21 @@ def test_credentials_are_owned_by_a_cluster_only_under_the_delete_policy() -> No
         found = api.objects[path]["metadata"].get("ownerReferences", [])
         assert [owner["kind"] for owner in found] == owners
         assert all(owner["uid"] == cluster["metadata"]["uid"] for owner in found)
+
+
+def test_credentials_are_removed_from_their_secret_if_its_owner_cannot_be_changed() -> None:
+    class OpenShift(FakeApi):
+        async def request(self, method, path, **options):
+            if b"ownerReferences" in (options.get("body") or b""):
+                raise Denied(403, "cannot set an ownerRef on a resource you can't delete")
+            return await super().request(method, path, **options)
+
+    api, path = OpenShift(), "/api/v1/namespaces/shop/secrets/demo-scram-credentials"
+    cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
+    virtual_run.run(api.put(path, {"metadata": {}, "data": {SALT_SECRET: "old", "user": "keys"}}))
+    delete(api, cluster)
+    assert list(api.objects[path]["data"]) == [SALT_SECRET]
+    assert api.objects[path]["data"][SALT_SECRET] != "old"
 
 
 def test_nothing_is_purged_unless_the_cluster_is_being_deleted() -> None:

@@ -508,8 +508,8 @@ spec:
     port: 9095
     targetPort: 9095
     protocol: TCP
-  publishNotReadyAddresses: true
   externalTrafficPolicy: Local
+  publishNotReadyAddresses: true
 ---
 apiVersion: v1
 kind: Service
@@ -544,8 +544,8 @@ spec:
     port: 9095
     targetPort: 9095
     protocol: TCP
-  publishNotReadyAddresses: true
   externalTrafficPolicy: Local
+  publishNotReadyAddresses: true
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,0 +1,99 @@
+"""Reads a Cluster's TLSRoutes, and reports problems of its external listeners.
+
+The Gateway API is optional. If routes cannot be read, the pass continues without them, and the other listeners work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from strandline_broker.cluster.kubernetes_api import Denied, NotServed
+from strandline_broker.cluster.model import LABEL_CLUSTER, Object
+from strandline_operator.controller.conditions import Problem, Reason, first_names
+from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
+from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.plan import Key, key_of
+from strandline_operator.kubernetes.services import GATEWAY_API_VERSION, tls_routes
+
+_MAX_REASON: Final = 300
+
+
+class Routes(NamedTuple):
+    """The TLSRoutes with a Cluster's label. `obstacle` is why the operator cannot manage routes, with the remedy."""
+
+    found: dict[Key, Object]
+    obstacle: str = ""
+
+
+async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
+    """Return a Cluster's routes. Raises Unavailable or ApiRejection."""
+    if not blueprint.settings.tls_routes:
+        return Routes(
+            {}, "the operator has no permission for TLSRoutes; set the chart value brokers.tlsRoutes"
+        )
+    try:
+        found, _ = await client.list(TLS_ROUTE, blueprint.namespace, {LABEL_CLUSTER: blueprint.name})
+    except NotServed:
+        cause = f"the API server has no TLSRoute in {GATEWAY_API_VERSION}"
+        return Routes({}, f"{cause}; install the CRDs of Gateway API 1.5 or newer")
+    except Denied as error:
+        return Routes({}, f"{error.message[:_MAX_REASON]}; grant the operator the permissions of its chart")
+    return Routes({key_of(route): route for route in found})
+
+
+def authentication_problems(blueprint: Blueprint) -> Iterator[Problem]:
+    """Yield a note if clients outside the Kubernetes cluster need no credentials."""
+    names = [
+        f"{listener.name} ({listener.type})"
+        for listener in blueprint.listeners
+        if listener.external and listener.authentication == NO_AUTHENTICATION
+    ]
+    if names:
+        message = (
+            f"clients outside the Kubernetes cluster can connect without credentials to listener {', '.join(names)}; "
+            "set its authentication"
+        )
+        yield Problem(Reason.UNAUTHENTICATED_LISTENER, message, ready=True, note=True)
+
+
+def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacle: str) -> Iterator[Problem]:
+    """Yield why clients cannot connect through a gateway. The Cluster stays ready, because its brokers work."""
+
+    def problem(message: str, *, stalled: bool) -> Problem:
+        return Problem(Reason.ROUTES_NOT_READY, message, stalled=stalled, ready=True, shown_in_ready=True)
+
+    waiting = []
+    for wanted in tls_routes(blueprint):
+        name, route = wanted["metadata"]["name"], observed.get(key_of(wanted))
+        if obstacle:
+            yield problem(f"TLSRoute {name} cannot be created: {obstacle}", stalled=True)
+            return
+        if route is None:
+            continue  # The rejection of the write is reported.
+        conditions = _current_conditions(route)
+        for condition in conditions:
+            if condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False":
+                reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON]
+                advice = "correct the listener's parentRefs and host names, or the Gateway"
+                yield problem(f"the gateway rejects TLSRoute {name} ({reason}); {advice}", stalled=True)
+                return
+        accepted = sum(
+            condition["type"] == "Accepted" and condition["status"] == "True" for condition in conditions
+        )
+        if accepted < len(wanted["spec"]["parentRefs"]):
+            waiting.append(name)
+    if waiting:
+        message = f"waiting for the gateway to accept TLSRoute {first_names(waiting)}"
+        yield problem(f"{message}; check that the Gateway in parentRefs exists", stalled=False)
+
+
+def _current_conditions(route: Object) -> list[Object]:
+    """Return the conditions that gateways have written for the route's current spec."""
+    generation = route["metadata"].get("generation")
+    return [
+        condition
+        for parent in (route.get("status") or {}).get("parents") or ()
+        for condition in parent.get("conditions") or ()
+        if condition.get("observedGeneration", generation) == generation
+    ]

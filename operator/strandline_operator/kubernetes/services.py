@@ -1,0 +1,131 @@
+"""Builds the Services and TLSRoutes of a Cluster. Pure.
+
+A headless Service gives pods their DNS names. It includes unready pods, because brokers must reach each other to become
+ready. A bootstrap Service serves in-cluster clients. Each external listener has its own bootstrap Service and one Service
+per broker.
+
+A TLSRoute listener also has one route for each of its Services. The gateway selects the route by the server name in the
+client's TLS handshake (SNI) and passes the encrypted connection through, so all brokers share one address and port.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from strandline_broker.cluster.model import LABEL_CLUSTER, Object
+from strandline_operator.kubernetes.addresses import bootstrap_service_name, broker_service_name
+from strandline_operator.kubernetes.blueprint import (
+    CLUSTER_IP,
+    LOAD_BALANCER,
+    NODE_PORT,
+    TLS_ROUTE,
+    Blueprint,
+    ClientListener,
+)
+
+GATEWAY_API_VERSION: Final = "gateway.networking.k8s.io/v1"
+HTTP_PORT_NAME: Final = "http"
+POD_NAME_LABEL: Final = "statefulset.kubernetes.io/pod-name"
+LABEL_LISTENER: Final = "strandline.io/listener"
+LABEL_BROKER: Final = "strandline.io/broker-id"
+
+
+def services(blueprint: Blueprint) -> Iterator[Object]:
+    """Yield all Services."""
+    yield _headless(blueprint)
+    yield _service(blueprint, blueprint.bootstrap_service, CLUSTER_IP, blueprint.listeners)
+    for listener in blueprint.listeners:
+        if listener.external:
+            name = bootstrap_service_name(blueprint, listener)
+            yield _external_service(blueprint, listener, name, listener.bootstrap_annotations)
+            yield from (_broker_service(blueprint, listener, broker_id) for broker_id in blueprint.broker_ids)
+
+
+def tls_routes(blueprint: Blueprint) -> Iterator[Object]:
+    """Yield all TLSRoutes. Each has the name of its Service."""
+    for listener in blueprint.listeners:
+        if listener.type != TLS_ROUTE:
+            continue
+        hosts = {bootstrap_service_name(blueprint, listener): listener.bootstrap_host}
+        for broker_id in blueprint.broker_ids:
+            hosts[broker_service_name(blueprint, listener, broker_id)] = listener.advertised_host_of(
+                broker_id
+            )
+        for name, host in hosts.items():
+            spec = {
+                "parentRefs": [dict(parent) for parent in listener.parent_refs],
+                "hostnames": [host],
+                "rules": [{"backendRefs": [{"name": name, "port": listener.port}]}],
+            }
+            yield blueprint.object(GATEWAY_API_VERSION, TLS_ROUTE, name, spec=spec)
+
+
+def _headless(blueprint: Blueprint) -> Object:
+    ports = [_port(listener) for listener in blueprint.listeners]
+    ports.append(_named_port("inter-broker", blueprint.internal_port))
+    ports.append(_named_port(HTTP_PORT_NAME, blueprint.http_port))
+    spec = {
+        "clusterIP": "None",
+        "publishNotReadyAddresses": True,
+        "selector": blueprint.selector(),
+        "ports": ports,
+    }
+    return blueprint.object("v1", "Service", blueprint.headless_service, spec=spec)
+
+
+def _service(blueprint: Blueprint, name: str, kind: str, listeners: Iterable[ClientListener]) -> Object:
+    spec = {
+        "type": kind,
+        "selector": blueprint.selector(),
+        "ports": [_port(listener) for listener in listeners],
+    }
+    return blueprint.object("v1", "Service", name, spec=spec)
+
+
+def _external_service(
+    blueprint: Blueprint, listener: ClientListener, name: str, annotations: Mapping[str, str]
+) -> Object:
+    service = _service(
+        blueprint, name, CLUSTER_IP if listener.type == TLS_ROUTE else listener.type, [listener]
+    )
+    service["metadata"]["annotations"] = {**annotations, **service["metadata"]["annotations"]}
+    policy = listener.traffic_policy
+    if policy is None and listener.type == LOAD_BALANCER:
+        # Local preserves client addresses. An existing load balancer keeps its policy, because a change can interrupt
+        # its traffic.
+        policy = blueprint.traffic_policies.get(bootstrap_service_name(blueprint, listener), "Local")
+    optional = {
+        "externalTrafficPolicy": policy,
+        "loadBalancerClass": listener.balancer_class,
+        "loadBalancerSourceRanges": list(listener.source_ranges),
+    }
+    service["spec"] |= {key: value for key, value in optional.items() if value}
+    return service
+
+
+def _broker_service(blueprint: Blueprint, listener: ClientListener, broker_id: int) -> Object:
+    annotations = {
+        key: text.replace("%d", str(broker_id)) for key, text in listener.broker_annotations.items()
+    }
+    name = broker_service_name(blueprint, listener, broker_id)
+    service = _external_service(blueprint, listener, name, annotations)
+    service["metadata"]["labels"] |= {LABEL_LISTENER: listener.name, LABEL_BROKER: str(broker_id)}
+    spec = service["spec"]
+    spec["selector"] = {LABEL_CLUSTER: blueprint.name, POD_NAME_LABEL: blueprint.pod_name(broker_id)}
+    # Clients need this particular broker, which returns its own error if it cannot serve them.
+    spec["publishNotReadyAddresses"] = True
+    if listener.node_port is not None:
+        spec["ports"][0]["nodePort"] = listener.node_port + broker_id
+    if listener.type == NODE_PORT and listener.advertised_host is None:
+        # The broker advertises its own node, so traffic needs no second hop.
+        spec.setdefault("externalTrafficPolicy", "Local")
+    return service
+
+
+def _port(listener: ClientListener) -> dict[str, Any]:
+    return _named_port(f"kafka-{listener.slug}"[:63].rstrip("-"), listener.port)
+
+
+def _named_port(name: str, port: int) -> dict[str, Any]:
+    return {"name": name, "port": port, "targetPort": port, "protocol": "TCP"}

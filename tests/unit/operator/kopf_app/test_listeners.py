@@ -1,0 +1,139 @@
+"""The operator keeps the TLSRoutes of a Cluster, and reports the problems of external listeners."""
+
+import asyncio
+import dataclasses
+
+import pytest
+from tests.harness import virtual_run
+from tests.harness.operator.kopf_app.bench import PODS, ROOT, SERVICES, bench
+from tests.harness.operator.kopf_app.pods import pod
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
+
+from strandline_broker.cluster.kubernetes_api import Denied
+from strandline_operator.controller.conditions import conditions
+from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
+
+GATEWAY_API = "gateway.networking.k8s.io/v1"
+ROUTES = f"/apis/{GATEWAY_API}/namespaces/shop/tlsroutes"
+WITH_ROUTES = dataclasses.replace(SETTINGS, tls_routes=True)
+ROUTED = {
+    "name": "GW",
+    "port": 9094,
+    "type": "TLSRoute",
+    "parentRefs": [{"name": "kafka"}],
+    "bootstrapHost": "kafka.a.org",
+    "advertisedHost": "b%d.a.org",
+    "tls": {"secretName": "tls"},
+}
+
+
+async def add_certificate(b):
+    await b.api.put("/api/v1/namespaces/shop/secrets/tls", {"metadata": {"name": "tls"}})
+
+
+def hosts(b):
+    return sorted(
+        obj["spec"]["hostnames"][0] for path, obj in b.api.objects.items() if path.startswith(ROUTES)
+    )
+
+
+async def until(b, condition):
+    """Wait for longer than the slow poll, and let the controller write its status."""
+    async with asyncio.timeout(100):
+        while not condition():
+            b.now += 1
+            await asyncio.sleep(0.5)
+
+
+def test_routes_follow_the_brokers_and_the_listener():
+    async def scenario():
+        async with bench(WITH_ROUTES, listeners=[ROUTED]) as b:
+            await add_certificate(b)
+            await until(b, lambda: ROOT in b.api.objects)
+            assert hosts(b) == ["b0.a.org", "b1.a.org", "kafka.a.org"]
+            await b.respec(replicas=3)
+            await until(b, lambda: b.api.objects[ROOT]["spec"]["replicas"] == 3)
+            assert "b2.a.org" in hosts(b)
+            await until(b, lambda: "UnauthenticatedListener" in b.conditions())
+            await b.api.put(f"{PODS}/demo-broker-2", pod(2))
+            await b.respec(replicas=2)
+            await until(b, lambda: b.api.objects[ROOT]["spec"]["replicas"] == 2)
+            assert "b2.a.org" in hosts(b), "clients reach a leaving broker until it has stopped"
+            await b.api.remove(f"{PODS}/demo-broker-2")
+            await until(b, lambda: "b2.a.org" not in hosts(b))
+            assert f"{SERVICES}/demo-broker-2-gw" not in b.api.objects
+            await b.respec(listeners=[{"name": "PLAIN", "port": 9092}])
+            await until(b, lambda: not hosts(b))
+
+    virtual_run.run(scenario())
+
+
+def test_brokers_start_without_the_crd_and_get_their_routes_once_it_is_installed():
+    async def scenario():
+        async with bench(WITH_ROUTES, listeners=[ROUTED]) as b:
+            b.api.unserved.add(GATEWAY_API)
+            await add_certificate(b)
+            await until(b, lambda: "install the CRDs of Gateway API" in b.conditions().get("Stalled", ""))
+            assert ROOT in b.api.objects
+            b.api.unserved.clear()
+            await until(b, lambda: "waiting for the gateway" in b.conditions().get("RoutesNotReady", ""))
+            for path in [path for path in b.api.objects if path.startswith(ROUTES)]:
+                accepted = {"parents": [{"conditions": [{"type": "Accepted", "status": "True"}]}]}
+                await b.api.put(path, b.api.objects[path] | {"status": accepted})
+            await until(b, lambda: "RoutesNotReady" not in b.conditions())
+            (status,) = b.controller.view.cluster.status["listeners"]
+            assert status["bootstrap"] == "kafka.a.org:443"
+            assert status["dnsNames"] == ["kafka.a.org", "b0.a.org", "b1.a.org"]
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("settings", "advice"), [(SETTINGS, "brokers.tlsRoutes"), (WITH_ROUTES, "is forbidden")]
+)
+def test_brokers_start_without_the_permission_for_routes(settings, advice):
+    async def scenario():
+        async with bench(settings, listeners=[ROUTED]) as b:
+            request = b.api.request
+
+            async def deny(method, path, **options):
+                if path.startswith(ROUTES):
+                    raise Denied(403, "tlsroutes is forbidden")
+                return await request(method, path, **options)
+
+            b.api.request = deny
+            await add_certificate(b)
+            await until(b, lambda: advice in b.conditions().get("RoutesNotReady", ""))
+            assert ROOT in b.api.objects
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize(("generation", "text"), [(1, "(NotAllowedByListeners: no)"), (2, "waiting for")])
+def test_a_rejection_by_the_gateway_is_reported_until_the_route_changes(generation, text):
+    rejected = {"type": "Accepted", "status": "False", "reason": "NotAllowedByListeners", "message": "no"}
+    parents = [{"conditions": [rejected | {"observedGeneration": 1}]}]
+    route = {"metadata": {"generation": generation}, "status": {"parents": parents}}
+    blueprint = blueprint_of_spec({"listeners": [ROUTED]})
+    (problem,) = route_problems(blueprint, {("TLSRoute", "demo-broker-0-gw"): route}, "")
+    assert text in problem.message
+    assert (problem.ready, problem.stalled) == (True, generation == 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "warned"),
+    [
+        ({}, False),
+        ({"type": "NodePort"}, True),
+        ({"type": "LoadBalancer", "tls": {"secretName": "tls"}, "authentication": {"type": "none"}}, True),
+        (ROUTED, True),
+        (ROUTED | {"authentication": {"type": "scram-sha-512"}}, False),
+    ],
+)
+def test_an_open_external_listener_has_a_condition_that_affects_no_other(fields, warned):
+    blueprint = blueprint_of_spec({"listeners": [{"name": "OUT", "port": 9094, **fields}]})
+    found = conditions(
+        authentication_problems(blueprint), ready_message="", generation=1, previous=(), now_ms=0
+    )
+    holding = {condition["type"] for condition in found if condition["status"] == "True"}
+    assert holding == ({"Ready", "UnauthenticatedListener"} if warned else {"Ready"})
