@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import json
 import os
 import subprocess
 import sys
+import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from tests.harness.waiting import HANG_TIMEOUT_S
+from tests.kubernetes import api
 
+from strandline_broker.cluster.kubernetes_api import KubernetesApi
+from strandline_broker.cluster.kubernetes_store import KubernetesStore
+from strandline_broker.cluster.model import CLUSTER, new_object
 from strandline_operator.validation.schema import definitions
 
 pytestmark = pytest.mark.package
@@ -24,6 +33,25 @@ kind: Topic
 metadata: {name: orders}
 spec: {clusterRef: {name: demo}, partitions: 2}
 """
+# Each command with a part of its output. Together they load every library that the commands import lazily.
+COMMANDS = (
+    ("produce orders --filename records", ""),
+    ("consume orders --group billing --count 2", "low tide"),
+    ("topics", "orders"),
+    ("describe topic orders", "PARTITION"),
+    ("topics alter orders --config retention.ms=30d", "orders"),
+    ("groups", "billing"),
+    ("groups reset billing --topic orders --to beginning", "orders"),
+    ("quotas alter --client-id app producer_byte_rate=1000", ""),
+    ("quotas list", "app"),
+    ("transactions list --output json", "["),
+    ("users list --output json", "["),
+    ("status", "1"),
+    ("tier flush", "flushed"),
+    ("tier verify --deep", ""),
+    ("console --help", "Usage"),
+    ("completion bash", "strandline"),
+)
 
 
 def run(*command: object, folder: Path) -> str:
@@ -57,26 +85,79 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
     assert {name.partition("/")[2] for name in tracked} <= names
 
 
-def test_the_installed_wheel_runs_in_an_empty_directory(wheel: Path, tmp_path: Path) -> None:
-    run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=tmp_path)
-    run(*PIP, "--python", "venv", "install", "--no-compile", wheel, folder=tmp_path)
-    strandline = tmp_path / "venv" / "bin" / "strandline"
-    folder = tmp_path / "empty"
-    folder.mkdir()
-    environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true"}
+@pytest.fixture(scope="module", params=["newest", "lowest"])
+def strandline(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The command in a new environment, with the newest or the lowest allowed version of each dependency."""
+    folder = tmp_path_factory.mktemp(request.param)
+    dependencies = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["dependencies"]
+    lowest = [dependency.replace(">=", "==") for dependency in dependencies]
+    assert all("==" in pin for pin in lowest), "give every dependency a lower bound"
+    pins = lowest if request.param == "lowest" else []
+    run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=folder)
+    run(*PIP, "--python", "venv", "install", "--no-compile", wheel, *pins, folder=folder)
+    return folder / "venv" / "bin" / "strandline"
+
+
+def test_the_commands_run_in_an_empty_directory(
+    strandline: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("STRANDLINE_TEST_KUBECONFIG", raising=False)  # A broker would reject it as a setting.
+    (tmp_path / "topic.yaml").write_text(TOPIC)
+    (tmp_path / "records").write_text("low tide\n")
     command = [strandline, "dev", "--brokers", "1", "--port", "0", "--plain"]
-    with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as cluster:
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as cluster:
         try:
             assert cluster.stdout is not None
             ready, _, bootstrap = cluster.stdout.readline().strip().partition(" bootstrap=")
             assert ready == "ready"
-            (folder / "topic.yaml").write_text(TOPIC)
-            assert run(strandline, "apply", "-f", "topic.yaml", folder=folder) == "topic/orders created\n"
+            assert run(strandline, "apply", "-f", "topic.yaml", folder=tmp_path) == "topic/orders created\n"
             produce_and_consume(bootstrap)
-            assert "orders" in run(strandline, "topics", folder=folder)
+            for words, expected in COMMANDS:
+                assert expected in run(strandline, *words.split(), folder=tmp_path), words
         finally:
             cluster.terminate()
     assert cluster.returncode == 0
+    (source,) = json.loads(run(strandline, "tier", "ls", "--json", folder=tmp_path))["clusters"]
+    restore = f"tier restore --bucket .strandline/bucket --data-dir restored --from {source['clusterId']}"
+    assert "orders" in run(strandline, *restore.split(), folder=tmp_path)
+
+
+def test_the_operator_reconciles_a_cluster(strandline: Path) -> None:
+    kubeconfig = os.environ.get("STRANDLINE_TEST_KUBECONFIG") or pytest.skip(
+        "STRANDLINE_TEST_KUBECONFIG is not set"
+    )
+
+    async def scenario(client: KubernetesApi) -> None:
+        await api.install_definitions(client)
+        namespace = await api.create_namespace(client)
+        store = KubernetesStore(client, namespace)
+        await store.create(CLUSTER, new_object(CLUSTER, "demo", {"replicas": 1}))
+        settings = {
+            "STRANDLINE_OPERATOR_NAMESPACE": namespace,
+            "STRANDLINE_OPERATOR_IMAGE": "strandline:test",
+        }
+        environment = {**os.environ, **settings, "KUBECONFIG": kubeconfig}
+        operator = await asyncio.create_subprocess_exec(
+            strandline, "operator", "--liveness=", env=environment
+        )
+        try:
+            async with asyncio.timeout(HANG_TIMEOUT_S):
+                while "conditions" not in (await store.get(CLUSTER, "demo")).get("status", {}):
+                    assert operator.returncode is None
+                    await asyncio.sleep(0.2)
+        finally:
+            if operator.returncode is None:
+                operator.terminate()
+            await operator.wait()
+            await api.delete_namespace(client, namespace)
+
+    async def connect() -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            client = api.open_api(kubeconfig)
+            stack.push_async_callback(client.close)
+            await scenario(client)
+
+    asyncio.run(connect())
 
 
 def produce_and_consume(bootstrap: str) -> None:
