@@ -77,7 +77,7 @@ test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, m
 	  $(BIN)/python -m pytest tests/deep tests/unit -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-package
-test-package: $(STAMP) ## build a wheel from the source distribution, install it and test it [a package index]
+test-package: $(STAMP) ## build a wheel, and run its commands with the newest and the lowest allowed dependencies [a package index]
 	$(BIN)/python -m pytest tests/packaging -m package
 
 .PHONY: test-kubernetes
@@ -159,6 +159,11 @@ MODE ?= replication
 .PHONY: simulate
 simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions or combined
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
+
+COMMIT ?= 863d7dfb
+.PHONY: upgrade
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=863d7dfb under load, a rollback and a restore [git, the repository's history]
+	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: storm
 storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed

@@ -1,9 +1,9 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 633f285`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 863d7dfb`.
 
 `strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
-transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that have the new
-manifests, and is upgraded again. Finally the cluster is lost and restored from its bucket. The run exits with 1 if a key
-has a wrong value.
+transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that the newer
+brokers have written, and is upgraded again. Finally the cluster is lost and restored from its bucket. The run exits with 1
+if a key has a wrong value.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.harness.dev_cluster import DevCluster
 
+from strandline_broker.cluster.formats import FORMAT_5, FORMAT_VERSION
 from strandline_tiered.keys import parse_key
 from strandline_tiered.manifest import Manifest
 from strandline_tiered.manifest_format import decode_manifest
@@ -173,22 +174,35 @@ def replace_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: s
     time.sleep(2)
 
 
+def format_versions(cluster: NemesisCluster) -> set[int]:
+    return {lease.format_version for lease in cluster.state().leases.values()}
+
+
 def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> Iterator[str]:
     """Replace the brokers, and yield a line for each stage."""
-    time.sleep(8)
+    (old_format,) = format_versions(cluster)
+    uploads_compacted_topics = old_format >= FORMAT_5
+    if uploads_compacted_topics:
+        wait_for("the earlier version uploads", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
+    else:
+        time.sleep(8)
     for broker in range(3):
-        assert not manifests(bucket), "uploads began while an earlier version was running"
+        assert uploads_compacted_topics or not manifests(bucket), "uploads began beside an earlier version"
         replace_broker(cluster, broker, selector, "")
-        yield f"upgraded broker {broker}"
+        yield f"upgraded broker {broker}; the brokers announce formats {sorted(format_versions(cluster))}"
+    assert format_versions(cluster) == {FORMAT_VERSION}
     wait_for("all partitions are uploaded", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
     yield "all partitions have a manifest"
     replace_broker(cluster, 0, selector, old)
+    assert cluster.state().leases[0].format_version == old_format
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
     admin.elect_leaders(ElectionType.PREFERRED).result(TIMEOUT_S)
-    log = cluster.data_dir / "broker-0" / "broker.log"
-    wait_for("the earlier version leads a partition", lambda: "SLMF of version 2" in log.read_text())
+    wait_for("the earlier version leads", lambda: bool(cluster.state().led_by(frozenset({0}), PLAIN)))
+    if not uploads_compacted_topics:
+        log = cluster.data_dir / "broker-0" / "broker.log"
+        wait_for("it stops at the new manifests", lambda: "SLMF of version 2" in log.read_text())
     time.sleep(4)
-    yield "rolled back broker 0; as a leader it stopped at the new manifests and kept serving"
+    yield "rolled back broker 0, which served as a leader"
     replace_broker(cluster, 0, selector, "")
     yield "upgraded broker 0 again"
 
@@ -252,7 +266,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="633f285", help="the version to upgrade from")
+    parser.add_argument("--commit", default="863d7dfb", help="the version to upgrade from")
     failed = False
     with checkout(parser.parse_args().commit) as old, tempfile.TemporaryDirectory() as work:
         for line in run(Path(work), str(old)):
