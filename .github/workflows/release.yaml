@@ -10,9 +10,19 @@ defaults:
     shell: bash
 
 jobs:
-  test:
+  ci:
+    uses: ./.github/workflows/ci.yaml
+    permissions:
+      contents: read
+
+  nightly:
+    uses: ./.github/workflows/nightly.yaml
+    permissions:
+      contents: read
+
+  versions:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 5
     permissions:
       contents: read
     steps:
@@ -26,10 +36,9 @@ jobs:
           require pyproject.toml "version = \"$version\""
           require charts/strandline/Chart.yaml "version: $version"
           require charts/strandline/Chart.yaml "appVersion: $version"
-      - run: make lint test test-package
 
   publish:
-    needs: test
+    needs: [ci, nightly, versions]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:

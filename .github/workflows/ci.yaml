@@ -1,0 +1,36 @@
+# Runs `.ci/run` with the oldest supported Python and with the Python of the image.
+name: ci
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+permissions:
+  contents: read
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.13"]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the upgrade test runs an earlier commit
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+        with:
+          python: ${{ matrix.python }}
+      - run: bash .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: logs-${{ matrix.python }}
+          path: .cache/ci
+          include-hidden-files: true

@@ -1,0 +1,58 @@
+# Runs each line of `.ci/nightly` as a job: everything that `.ci/run` leaves out, kind, and the upgrade from older formats.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+permissions:
+  contents: read
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      commands: ${{ steps.list.outputs.commands }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          commands=$(sed -n 's/^\(make [^|]*[^ |]\) *|.*/\1/p' .ci/nightly | jq --raw-input . | jq --slurp --compact-output .)
+          echo "commands=$commands" >> "$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.command }}
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        command: ${{ fromJSON(needs.list.outputs.commands) }}
+    env:
+      COMMAND: ${{ matrix.command }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the upgrade test runs an earlier commit
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+        with:
+          python: "3.13"
+      - name: Fetch the test suites that the clients' packages leave out
+        if: contains(matrix.command, 'conformance')
+        working-directory: ${{ runner.temp }}
+        run: |
+          git clone --depth 1 --branch v2.15.0 https://github.com/confluentinc/confluent-kafka-python confluent-kafka-2.15.0
+          git clone --depth 1 --branch v0.14.0 https://github.com/aio-libs/aiokafka aiokafka-0.14.0
+          echo "CONFORMANCE_SOURCES=$PWD" >> "$GITHUB_ENV"
+      - name: Run
+        # Full volumes and network partitions need root.
+        run: |
+          if [[ $COMMAND == *nemesis* ]]; then sudo env "PATH=$PATH" bash -c "$COMMAND"; else bash -c "$COMMAND"; fi

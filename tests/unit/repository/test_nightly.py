@@ -1,0 +1,29 @@
+"""Every check of the Makefile runs in `.ci/run` or in the nightly job."""
+
+import re
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+NOT_CHECKS = {"help", "run", "kind", "kind-down", "format", "docs", "manifests", "image", "lock", "clean"}
+# A hosted runner is too noisy for benchmarks and has no lab. `e2e-kind` runs the same tests as `e2e-lab`.
+MANUAL = {"bench", "bench-kafka", "bench-partitions", "e2e-lab"}
+
+
+def read(name):
+    return (ROOT / name).read_text(encoding="utf-8")
+
+
+def test_no_check_is_left_out():
+    targets = set(re.findall(r"^([a-z0-9-]+):.*## ", read("Makefile"), re.MULTILINE))
+    commands = re.findall(r"^make ([^|]+)\|", read(".ci/nightly"), re.MULTILINE)
+    nightly = {word for command in commands for word in command.split() if "=" not in word}
+    on_every_change = set(re.findall(r"\bmake ([a-z0-9-]+)", read(".ci/run")))
+    assert nightly <= targets
+    assert targets - nightly - on_every_change == NOT_CHECKS | MANUAL, "add the target to .ci/nightly"
+
+
+def test_pull_requests_use_the_oldest_python_and_that_of_the_image():
+    oldest = tomllib.loads(read("pyproject.toml"))["project"]["requires-python"].removeprefix(">=")
+    (image,) = set(re.findall(r"^FROM python:([0-9.]+)", read("Dockerfile"), re.MULTILINE))
+    assert f'python: ["{oldest}", "{image}"]' in read(".github/workflows/ci.yaml")
