@@ -13,6 +13,7 @@ RULES = (
     source_rules.loose_modules,
     source_rules.long_functions,
     source_rules.banned_words,
+    source_rules.private_members,
     source_rules.unused_modules,
     source_rules.import_cycles,
     tier_rules.imported_test_modules,

@@ -41,6 +41,13 @@ def test_banned_words(check):
     assert check(source_rules.banned_words, {"tests/a.py": text}) == ["tests/a.py:4"]
 
 
+def test_private_members(check):
+    folder = "cli/strandline_cli/client/admin"
+    text = "self._client.close()\nrow._replace(a=KafkaError._SSL)\nself._client._manager\nfrom kafka.admin import _acls\n"
+    files = {f"{folder}/a.py": text, f"{folder}/python_internals.py": text}
+    assert check(source_rules.private_members, files) == [f"{folder}/a.py:3", f"{folder}/a.py:4"]
+
+
 def test_unused_modules(check):
     files = {
         f"{PACKAGE}/__init__.py": "from strandline_broker import imported\nLAZY = 'named'\n",

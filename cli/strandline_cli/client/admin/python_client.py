@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from strandline_cli.client import denials
+from strandline_cli.client.admin import python_internals
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, Target
 
 T = TypeVar("T")
@@ -51,26 +52,19 @@ class PythonAdmin:
             except errors.KafkaError as error:
                 if not error.retriable or time.monotonic() >= deadline:
                     raise _mapped(error) from None
-            # The client caches coordinators and never notices that one has moved.
-            self._client._manager.cluster._coordinators.clear()
+            python_internals.forget_coordinators(self._client)
             time.sleep(_RETRY_S)
 
     def send(self, request: object, broker_id: int | None = None) -> Any:
         """Send a request for which KafkaAdminClient has no method, or none that reports each error."""
-
-        async def exchange() -> Any:
-            return await self._client._manager.send(request, node_id=broker_id)
-
-        return self.call(lambda client: client._manager.run(exchange))
+        return self.call(lambda client: python_internals.send(client, request, broker_id))
 
     def send_once(self, request: object, broker_id: int, timeout_s: float) -> Any:
         """Like `send`, without retries, for a result that is useful even if this broker is down."""
-
-        async def exchange() -> Any:
-            connection = self._client._manager.get_connection(broker_id, timeout_ms=timeout_s * 1000)
-            return await connection.send_request(request, request_timeout_ms=timeout_s * 1000)
-
-        return self.call(lambda client: client._manager.run(exchange), retry_s=0)
+        return self.call(
+            lambda client: python_internals.send_with_timeout(client, request, broker_id, timeout_s),
+            retry_s=0,
+        )
 
     def send_to_coordinator(
         self, group: str, build_request: Callable[[], object], select: Callable[[Any], T]
@@ -81,21 +75,19 @@ class PythonAdmin:
         """
         from kafka import errors
 
-        async def exchange() -> tuple[int, T]:
-            coordinator = await self._client._find_coordinator_id(group)
-            part: Any = select(await self._client._manager.send(build_request(), coordinator))
+        def exchange(client: Any) -> tuple[int, T]:
+            coordinator = python_internals.find_coordinator(client, group)
+            part: Any = select(python_internals.send(client, build_request(), coordinator))
             kind = errors.for_code(part.error_code)
             if "COORDINATOR" in kind.message:
                 raise kind
             return coordinator, part
 
-        found: tuple[int, T] = self.call(lambda client: client._manager.run(exchange))
-        return found
+        return self.call(exchange)
 
     def max_version(self, api_key: int) -> int:
         """Return the highest version of an API that the brokers support, or -1."""
-        # The client's own `api_versions` fails if a broker has an API that the client does not know.
-        return int(self._client._manager.broker_version_data.api_versions.get(api_key, (0, -1))[1])
+        return python_internals.max_version(self._client, api_key)
 
     def broker_ids(self) -> list[int]:
         """Return the ids of the running brokers."""

@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
-from strandline_cli.client.admin.kio_request import KioRequest
 from strandline_cli.client.admin.python_client import PythonAdmin, check, error_of
+from strandline_cli.client.admin.python_internals import KioRequest
 from strandline_cli.client.positions import Partition
 
 # Version 0 of ShareGroupDescribe belongs to the early access of Kafka 4.0.

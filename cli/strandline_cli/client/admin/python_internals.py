@@ -1,7 +1,10 @@
-"""Lets kafka-python send the requests for which it has no schema, such as those of share groups.
+"""All use of kafka-python's private members, which may change in any release. Valid for kafka-python 3.0.13.
 
-kafka-python provides the connections, the authentication and the version check. The broker's codec provides the bytes. The
-classes have the attributes that kafka-python uses of its own requests, headers and response classes.
+Only `python_client` and `share_groups` may import this module. `make lint` rejects such use in other modules.
+
+`KioRequest` lets kafka-python send the requests for which it has no schema, such as those of share groups. kafka-python
+provides the connections, the authentication and the version check. The broker's codec provides the bytes. The classes have
+the attributes that kafka-python uses of its own requests, headers and response classes.
 """
 
 from __future__ import annotations
@@ -14,6 +17,45 @@ from typing import Any
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
+
+
+def send(client: Any, request: object, broker_id: int | None) -> Any:
+    """Send a request through a KafkaAdminClient to a broker, or to any broker, and return the response."""
+
+    async def exchange() -> Any:
+        return await client._manager.send(request, node_id=broker_id)
+
+    return client._manager.run(exchange)
+
+
+def send_with_timeout(client: Any, request: object, broker_id: int, timeout_s: float) -> Any:
+    """Like `send`, with a timeout for the connection and for the response."""
+
+    async def exchange() -> Any:
+        connection = client._manager.get_connection(broker_id, timeout_ms=timeout_s * 1000)
+        return await connection.send_request(request, request_timeout_ms=timeout_s * 1000)
+
+    return client._manager.run(exchange)
+
+
+def find_coordinator(client: Any, group: str) -> int:
+    """Return the id of a group's coordinator, which the client caches."""
+
+    async def find() -> Any:
+        return await client._find_coordinator_id(group)
+
+    return int(client._manager.run(find))
+
+
+def forget_coordinators(client: Any) -> None:
+    """Clear the cache of coordinators, because the client never notices that one has moved."""
+    client._manager.cluster._coordinators.clear()
+
+
+def max_version(client: Any, api_key: int) -> int:
+    """Return the highest version of an API that the brokers support, or -1."""
+    # The client's own `api_versions` fails if a broker has an API that the client does not know.
+    return int(client._manager.broker_version_data.api_versions.get(api_key, (0, -1))[1])
 
 
 class KioRequest:
