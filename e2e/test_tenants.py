@@ -1,4 +1,4 @@
-"""Two teams share the Cluster of `examples/tenants`. Each acts with the permissions of its own namespace only.
+"""Two teams share the Cluster of `manifests/examples/tenants`. Each has only its own namespace's permissions.
 
 The tests share the Cluster and the pods, and run in this order.
 """
@@ -24,7 +24,7 @@ from e2e.kube import Kube, condition, is_ready, wait_for
 
 pytestmark = pytest.mark.e2e
 
-EXAMPLE, STREAMS = ROOT / "examples" / "tenants", ROOT / "tests" / "foreign" / "programs"
+EXAMPLE, STREAMS = ROOT / "manifests/examples/tenants", ROOT / "tests" / "foreign" / "programs"
 HOME, CLUSTER = "kafka", "events"
 REFERENCE = {"name": CLUSTER, "namespace": HOME}
 BOOTSTRAP = f"{CLUSTER}-bootstrap.{HOME}.svc:9095"

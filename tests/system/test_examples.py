@@ -14,26 +14,34 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from tests.harness.dev_cluster import DevCluster
 from tests.harness.examples import ROOT, console_of, example_cluster
 
 pytestmark = pytest.mark.long_running
 # These need a model, or Java and PostgreSQL: tests/foreign runs them as their pages say.
 NEEDS_MORE = {"documents", "change-data-capture"}
 # tests/system/test_tenants_guide.py runs the tenants example, which has no program.
-PAGES = sorted(
-    page
-    for page in (ROOT / "examples").glob("*/README.md")
-    if page.parent.name not in {*NEEDS_MORE, "tenants"}
-)
+PAGES = sorted(page for page in (ROOT / "examples").glob("*/README.md") if page.parent.name not in NEEDS_MORE)
 DEADLINE_S = 600  # only detects a hang
 # What differs from run to run, by example.
 VARIES = {"event-sourcing": r"[\d,]+ events"}
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with example_cluster(tmp_path_factory.mktemp("examples")) as cluster:
-        yield cluster.bootstrap
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
+    with example_cluster(tmp_path_factory.mktemp("examples")) as running:
+        yield running
+
+
+@pytest.fixture
+def server(cluster: DevCluster) -> str:
+    return cluster.bootstrap
+
+
+def test_the_cluster_of_make_run_starts_without_a_complaint(cluster: DevCluster) -> None:
+    output = cluster.tail().partition("--- /")[0]  # Without the brokers' logs.
+    assert "topic/orders created" in output
+    assert re.findall(r"(?im)^.*(?:error|rejected|skipped|warning).*$", output) == []
 
 
 def comparable(text: str, varies: str) -> list[str]:

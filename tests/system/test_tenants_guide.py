@@ -1,4 +1,4 @@
-"""The commands of the guide to tenants print what it shows, on `strandline dev` with `examples/tenants`."""
+"""The commands of the guide to tenants print what it shows, on `strandline dev` with `manifests/examples/tenants`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def run_until(directory, line, accept):
 
 
 def test_the_guide_runs(tmp_path):
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    (tmp_path / "manifests").symlink_to(ROOT / "manifests")
     data_dir = tmp_path / ".strandline"
     port = reserve_ports()
     with (
@@ -65,10 +65,14 @@ def test_the_guide_runs(tmp_path):
         assert (
             "get topics --namespace shop" in run(tmp_path, "strandline describe topic absent -n shop").stderr
         )
+        outside = "strandline consume orders --properties .strandline/users/shop_tools.properties"
+        assert 'prefix, such as "shop."' in run(tmp_path, outside).stderr
+        listing = "strandline groups --properties .strandline/users/billing_tools.properties"
+        assert "no groups that User:billing.tools may describe" in run(tmp_path, listing).stderr
         deletion = "strandline topics delete shop.orders --properties .strandline/users/shop_tools.properties"
         assert "delete its Topic resource" in run(tmp_path, deletion).stderr
 
-        outsider = "sed 's/shop/other/g' examples/tenants/shop.yaml"
+        outsider = "sed 's/shop/other/g' manifests/examples/tenants/shop.yaml"
         assert run(tmp_path, f"{outsider} | strandline apply -f -").returncode == 0
         wait_for(lambda: reasons(data_dir, "other") == {"NamespaceNotAllowed"})
         # The usage is in the Cluster's status, whose writes are rate-limited.

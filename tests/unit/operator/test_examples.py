@@ -34,8 +34,9 @@ def test_an_example_is_accepted_and_fits_together(path: Path) -> None:
     assert len(clusters) == 1
     assert topics
     for user in (d.object for d in found.documents if d.key[0] == "User"):
+        method = user["spec"].get("authentication", {"type": "oauth"})  # A ServiceAccount uses its token.
         listeners = clusters[user["spec"]["clusterRef"]["name"]]["spec"]["listeners"]
-        assert user["spec"]["authentication"]["type"] in {one["authentication"]["type"] for one in listeners}
+        assert method["type"] in {one["authentication"]["type"] for one in listeners}
     for topic in topics:
         cluster = clusters[topic["spec"]["clusterRef"]["name"]]
         assert topic["spec"].get("replicas", 1) <= cluster["spec"]["replicas"]
