@@ -1,4 +1,4 @@
-"""Reads the Cluster manifest before the first start of a data directory, for decisions that a later poll cannot undo."""
+"""Reads the Cluster manifest at the start of `strandline dev`, for decisions that a later poll cannot undo."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from strandline_broker.cluster.model import CLUSTER
 from strandline_cli.store.layout import LayoutError
-from strandline_operator.validation.manifests import MAX_FILE_BYTES, load_path
+from strandline_operator.validation.manifests import MAX_FILE_BYTES, FolderContent, load_path
 
 # For each field that must not be ignored: the keys that suggest it, and the consequence of ignoring it. Either key is
 # enough, because the other one may be the misspelled one.
@@ -25,19 +25,41 @@ def declared_brokers(manifests: Path) -> int | None:
     """
     content = load_path(manifests)
     cluster = next((one for one in content.documents if one.key.kind == CLUSTER), None)
-    for field, (keys, consequence) in _VITAL_FIELDS.items():
-        if cluster is not None and field in cluster.given:
-            continue
-        pattern = re.compile(rb"(%b)[\"']?\s*:" % keys, re.IGNORECASE)
-        if files := {file for file in content.bad_files if _mentions(manifests / file, pattern)}:
-            problems = "\n".join(str(one) for one in content.problems if one.file in files)
-            raise LayoutError(
-                f"{problems}\nThe cluster was not started, because it would ignore spec.{field} and {consequence}. "
-                "Correct the manifest, and run the command again"
-            )
+    for field in _VITAL_FIELDS:
+        if cluster is None or field not in cluster.given:
+            _reject_invalid_request(manifests, content, field)
     if cluster is None or "replicas" not in cluster.given:
         return None
     return int(cluster.object["spec"]["replicas"])
+
+
+def require_no_authorization(manifests: Path, content: FolderContent) -> None:
+    """Raise LayoutError if the manifests request authorization. Call this if applying them has not enabled it."""
+    _reject_invalid_request(manifests, content, "authorization")
+    for document in content.documents:
+        if document.key[0] == CLUSTER and "authorization" in document.given:
+            raise _not_started(
+                f"{document.file}: Cluster {document.key[1]} was rejected or replaced", "authorization"
+            )
+
+
+def _reject_invalid_request(manifests: Path, content: FolderContent, field: str) -> None:
+    pattern = re.compile(rb"(%b)[\"']?\s*:" % _VITAL_FIELDS[field][0], re.IGNORECASE)
+    # A User has `authorization` too, but its rejection grants nothing.
+    problems = [
+        problem for problem in content.problems if not problem.object_name.startswith(("User ", "Topic "))
+    ]
+    if files := {
+        file for file in {problem.file for problem in problems} if _mentions(manifests / file, pattern)
+    }:
+        raise _not_started("\n".join(str(problem) for problem in problems if problem.file in files), field)
+
+
+def _not_started(cause: str, field: str) -> LayoutError:
+    return LayoutError(
+        f"{cause}\nThe cluster was not started, because it would ignore spec.{field} and {_VITAL_FIELDS[field][1]}. "
+        "Correct the manifest, and run the command again"
+    )
 
 
 def _mentions(path: Path, pattern: re.Pattern[bytes]) -> bool:

@@ -85,6 +85,8 @@ class FolderSync:
         self._namespaces: dict[ManifestKey, str] = {}
         self._missing: dict[ManifestKey, int] = {}
         self._reported: set[str] = set()
+        self.content = FolderContent()
+        """The manifests and problems that the last poll has read."""
 
     async def follow(self) -> None:
         """Poll the directory until cancelled."""
@@ -111,6 +113,7 @@ class FolderSync:
             content = await asyncio.to_thread(load_path, self._path, self._known)
         except FileNotFoundError:
             return []  # The directory was removed during this poll.
+        self.content = content
         if self._signature is None:
             for line in content.skipped():
                 self._report(line)

@@ -19,10 +19,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
+    ANNOTATION_STATE,
     CLUSTER,
     CLUSTER_STATE,
+    LEASE,
     BrokerPhase,
     http_endpoint,
     new_object,
@@ -51,6 +54,7 @@ from strandline_cli.store.passwords import FolderPasswords, login_connection
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.losses import ambiguous_settings
 from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.controller.scaling import broker_count, may_remove
 
@@ -69,6 +73,7 @@ _TOPIC_COLUMNS = ("TOPIC", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE",
 
 # The supervisor.
 STOP_DEADLINE_S = 20.0
+EXITED_POLL_S = 0.5
 # A local store handles more writes than an API server, so sizes are polled more often.
 TIERS_INTERVAL_S = 10.0
 # The delay after a new broker could not be started, most likely because its port is in use.
@@ -133,6 +138,8 @@ class DevSession:
             tasks.append(asyncio.create_task(self._get_ready(applied), name="get-ready"))
             tasks[0].add_done_callback(self._task_ended)
             await self._end.wait()
+        except LayoutError as error:
+            self._failure = str(error)
         except StoreError as error:
             self._failure = f"the cluster store {self._options.data_dir.store_file} cannot be used: {error}"
         finally:
@@ -152,9 +159,31 @@ class DevSession:
         await keep_rejecting_outsiders(self.store, self.controller.view)
 
     async def _stop_brokers(self) -> None:
-        killed = await self.supervisor.stop(STOP_DEADLINE_S)
+        draining = asyncio.create_task(self._drain_exited_brokers())
+        try:
+            killed = await self.supervisor.stop(STOP_DEADLINE_S)
+        finally:
+            draining.cancel()
         for broker_id in killed:
             self.note(f"broker {broker_id} did not stop within {STOP_DEADLINE_S:.0f} s and was killed")
+
+    async def _drain_exited_brokers(self) -> None:
+        """Mark the Leases of exited brokers as draining, until cancelled.
+
+        A broker that died still holds its Lease, so the stopping brokers would wait to hand their leaderships to it.
+        Releasing the Lease instead would claim that the broker has stopped cleanly.
+        """
+        state = pointer("metadata", "annotations", ANNOTATION_STATE)
+        while True:
+            await asyncio.sleep(EXITED_POLL_S)
+            exited = {process.broker_id for process in self.supervisor.processes if process.pid is None}
+            with contextlib.suppress(StoreError):  # The next round retries.
+                for lease in summary.read_leases((await self.store.list(LEASE))[0]):
+                    if lease.broker_id in exited and lease.held and lease.state is BrokerPhase.RUNNING:
+                        drain = {"op": "add", "path": state, "value": BrokerPhase.DRAINING.value}
+                        await self.store.patch_if(
+                            LEASE, lease.name, uid=lease.uid, tests=[], operations=[drain]
+                        )
 
     def _on_signal(self) -> None:
         if self._end.is_set():
@@ -181,6 +210,8 @@ class DevSession:
         brokers = self._options.brokers
         given = {"flush": self._options.flush, **({"replicas": brokers} if brokers is not None else {})}
         defaults = topic_defaults(self._options.assignments)
+        for warning in ambiguous_settings(defaults):
+            self.note(f"warning: {warning}")
         while True:
             try:
                 old = await self.store.get(CLUSTER, name)
@@ -225,6 +256,7 @@ class DevSession:
         if self._options.manifests is None:
             return []
         # Imported lazily, because validation is slow to import and only manifests need it.
+        from strandline_cli.dev.first_start import require_no_authorization
         from strandline_cli.dev.folder_sync import FolderSync
 
         folder = FolderSync(
@@ -235,6 +267,8 @@ class DevSession:
             config=topic_defaults(self._options.assignments),
         )
         applied = await folder.sync()
+        if not (await self.store.get(CLUSTER, self._options.cluster))["spec"].get("authorization"):
+            require_no_authorization(self._options.manifests, folder.content)
         self._background.keep(folder.follow)
         return applied
 

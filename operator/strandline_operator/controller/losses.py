@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator, Mapping
 
 from strandline_broker.cluster import topic_config
@@ -37,6 +38,15 @@ def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[st
     unclean = "unclean.leader.election.enable"
     if (before[unclean], after[unclean]) == ("false", "true"):
         yield change(unclean, "an election may lose acknowledged records")
+
+
+def ambiguous_settings(config: Mapping[str, str]) -> Iterator[str]:
+    """Yield a sentence for each valid value that probably does not mean what its author expects."""
+    for name, value in config.items():
+        if topic_config.Unit.of(name) is topic_config.Unit.TIME and re.fullmatch(r"[\d.\s]+M\s*", value):
+            yield f"{name}={value} means minutes, not months or millions; write days instead, as in 180d"
+        if name == "cleanup.policy" and not value.strip():
+            yield "cleanup.policy is empty, so retention does not apply and the topic grows without limit"
 
 
 def _tenant_limits(cluster: Cluster, name: str) -> dict[str, float]:
