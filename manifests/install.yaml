@@ -4149,7 +4149,8 @@ spec:
                           message: >-
                             a resource name must have only printable characters and at most 512 bytes
                         - rule: >-
-                            oldSelf.orValue([]) == self || self.map(a, size(a.operations)).sum() <= 500
+                            oldSelf.orValue([]) == self ||
+                            self.map(a, has(a.operations) ? size(a.operations) : 1).sum() <= 500
                           optionalOldSelf: true
                           reason: FieldValueInvalid
                           message: >-
@@ -4157,7 +4158,11 @@ spec:
                       items:
                         description: Operations on one resource, or on all resources with a name prefix.
                         type: object
-                        required: [resource, operations]
+                        required: [resource]
+                        x-kubernetes-validations:
+                          - rule: has(self.operations) != has(self.operation)
+                            reason: FieldValueInvalid
+                            message: list the operations in operations, and do not also set operation
                         properties:
                           resource:
                             description: The resource that the rule applies to.
@@ -4191,18 +4196,13 @@ spec:
                             x-kubernetes-list-type: set
                             items:
                               type: string
-                              enum:
-                                - All
-                                - Read
-                                - Write
-                                - Create
-                                - Delete
-                                - Alter
-                                - Describe
-                                - ClusterAction
-                                - DescribeConfigs
-                                - AlterConfigs
-                                - IdempotentWrite
+                              enum: [All, Read, Write, Create, Delete, Alter, Describe, ClusterAction, DescribeConfigs,
+                                     AlterConfigs, IdempotentWrite]
+                          operation:
+                            description: One operation, as in older KafkaUsers of Strimzi. Prefer operations.
+                            type: string
+                            enum: [All, Read, Write, Create, Delete, Alter, Describe, ClusterAction, DescribeConfigs,
+                                   AlterConfigs, IdempotentWrite]
                           type:
                             description: Whether the rule allows or denies.
                             type: string

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_cli.client.connection import Option
+from strandline_cli.output import warn
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import ConfigEntry  # type: ignore[attr-defined]
@@ -44,11 +45,15 @@ def unset_option(command: Command) -> Command:
 
 def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
     """Return the values of `--config` by key. Raises UsageError."""
+    from strandline_operator.controller.losses import ambiguous_settings
+
     config = {}
     for assignment in assignments:
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
+        for warning in ambiguous_settings({key.strip(): value}):
+            warn(warning)
         config[_config_name(key)] = _in_base_unit(key.strip(), value.strip())
     return config
 

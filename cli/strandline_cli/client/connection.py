@@ -212,7 +212,18 @@ def target_of(ctx: click.Context) -> Target:
     sources = {name: ctx.get_parameter_source(name) for name in ("server", "data_dir")}
     typed = click.core.ParameterSource.COMMANDLINE
     if sources["server"] is not typed:
-        server = None if sources["data_dir"] is typed else own or server
+        if sources["data_dir"] is typed:
+            server = None
+        elif own is not None:
+            server = own
+        else:
+            client_settings.reject_misspelling(settings, _SERVERS)
+    # An empty address usually comes from an unset shell variable, and must not select the local cluster.
+    if server is not None and not server.replace(",", "").strip():
+        source = "--server" if sources["server"] is typed else _SERVERS
+        raise click.UsageError(
+            f"{source} is empty; give HOST:PORT, or remove it to use the cluster of --data-dir"
+        )
     if server and re.search(r"(?i)\bhttps?://", server):
         raise click.UsageError(
             f"{server} is a URL, but --server takes HOST:PORT without http://; {_KAFKA_PORT}"
@@ -522,10 +533,9 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
 
 
 def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
-    """Return whether the user has an operation such as DESCRIBE on the cluster, or the broker does not report it."""
+    """Return whether the broker reports that the user has an operation such as DESCRIBE on the cluster."""
     future = admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
-    allowed = result_of(future).authorized_operations
-    return allowed is None or operation in {permitted.name for permitted in allowed}
+    return operation in {permitted.name for permitted in result_of(future).authorized_operations or ()}
 
 
 def find_topic(admin: AdminClient, name: str) -> Any:

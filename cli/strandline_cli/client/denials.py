@@ -7,6 +7,7 @@ only what the client knows already, so it does not reveal whether a resource exi
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +17,8 @@ import click
 Command = Callable[..., Any]
 _SETTINGS: Final = "strandline.settings"
 _NEEDS: Final = "strandline.needs"
+# The names of a tenant's users begin with its prefix, which by default is its namespace and a dot.
+_TENANT_USER: Final = re.compile(r"User:([a-z0-9-]+\.)[^@]+")
 _RESOURCES: Final = {
     "TOPIC_AUTHORIZATION_FAILED": "topic",
     "GROUP_AUTHORIZATION_FAILED": "group",
@@ -52,9 +55,14 @@ def advice(error_name: str, message: str = "") -> str | None:
     meta = ctx.meta if ctx is not None else {}
     user = user_of(meta[_SETTINGS]) if _SETTINGS in meta else "your user"
     operation = meta.get(_NEEDS, {}).get(resource, "Describe")
-    if f" is missing permission {operation.split()[0]} " in message:
-        return None
-    return f"{user} needs the permission {operation} on the {resource.replace('_', ' ')}"
+    steps = []
+    if f" is missing permission {operation.split()[0]} " not in message:
+        steps.append(f"{user} needs the permission {operation} on the {resource.replace('_', ' ')}")
+    if resource != "cluster" and (found := _TENANT_USER.fullmatch(user)):
+        steps.append(
+            f"if this is a tenant's user, the name must begin with the tenant's prefix, such as \"{found[1]}\""
+        )
+    return "; ".join(steps) or None
 
 
 def user_of(settings: Mapping[str, str]) -> str:

@@ -7,6 +7,7 @@ setting is skipped only if it cannot affect which brokers the client trusts or h
 from __future__ import annotations
 
 import contextlib
+import difflib
 import re
 import tempfile
 import time
@@ -18,6 +19,7 @@ from urllib.parse import unquote, urlsplit
 import click
 
 from strandline_cli.client.java_formats import parse_jaas, parse_properties
+from strandline_cli.output import warn
 
 T = TypeVar("T")
 
@@ -53,6 +55,9 @@ _TOOL_OPTIONS: Final = {
     "print.partition": "--show partition",
     "print.timestamp": "--show time",
 }
+# What librdkafka and rpk call the bootstrap servers.
+_OTHER_NAMES: Final = {"metadata.broker.list": "bootstrap.servers", "brokers": "bootstrap.servers"}
+_SIMILAR: Final = 0.85
 _ASSIGNORS: Final = {
     "RangeAssignor": "range",
     "RoundRobinAssignor": "roundrobin",
@@ -76,6 +81,7 @@ def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
         raise click.ClickException(f"{path}: {error}") from None
     values = {name: value for name, value in stored.items() if name and not _SKIPPED.fullmatch(name)}
     values |= {name: value for name, value in typed.items() if not name.endswith("store.type")}
+    reject_misspelling(values, "security.protocol")
     try:
         _translate(values)
     except ValueError as error:
@@ -83,6 +89,23 @@ def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
     return Settings(
         values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(SECURITY))
     )
+
+
+def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
+    """Raise ClickException if `wanted` is missing and another name evidently means it.
+
+    Unknown names are otherwise skipped. The command would then use the wrong cluster, or connect without TLS.
+    """
+    for name in () if wanted in values else values:
+        if _OTHER_NAMES.get(name) == wanted or difflib.get_close_matches(
+            _dotted(name), [wanted], cutoff=_SIMILAR
+        ):
+            raise click.ClickException(f"the client setting {name} is not supported; write {wanted}")
+
+
+def _dotted(name: str) -> str:
+    """Return a setting of kafka-python, Spring or an environment file in Kafka's spelling."""
+    return re.sub(r"^(spring\.)?kafka\.", "", re.sub(r"[-_\s]", ".", name.lower()))
 
 
 def _assigned(assignments: Iterable[str]) -> dict[str, str]:
@@ -133,6 +156,15 @@ def _read(path: Path) -> dict[str, str]:
 def _translate(values: dict[str, str]) -> None:
     """Replace Java's settings with librdkafka's. Raises ValueError for an unsupported security setting."""
     protocol = values.get("security.protocol", "PLAINTEXT").upper()
+    for name in values:
+        if (
+            not name.startswith(SECURITY)
+            and _dotted(name).startswith(SECURITY)
+            and _dotted(name) not in values
+        ):
+            warn(
+                f"the client setting {name} is ignored; Kafka's names are in lower case with dots, as in sasl.username"
+            )
     for name, value in list(values.items()):
         layer = name.partition(".")[0].upper()
         if layer in ("SSL", "SASL") and layer not in protocol:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +17,7 @@ from strandline_cli.client.admin import python_client
 from strandline_cli.client.admin.acls import Acl, create_acls, delete_acls, list_acls
 from strandline_cli.client.connection import Target, cluster_options, names_of
 from strandline_cli.client.denials import needs
-from strandline_cli.commands.words import Commands
+from strandline_cli.commands.words import Commands, is_spelled
 from strandline_cli.output import (
     confirm,
     output_option,
@@ -301,6 +301,11 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
     """Delete the ACLs that match all the options. An ACL that a User declares can be removed only from that User."""
     if not any(astuple(selection)):
         raise click.UsageError("select the ACLs, for example with --principal NAME or --topic NAME")
+    if is_spelled("--remove") and selection.principals:
+        # For a principal, kafka-acls.sh removes exactly the ACLs that --add would create with the same options.
+        selection = replace(
+            selection, operations=selection.operations or ["All"], hosts=selection.hosts or ["*"]
+        )
     pattern = pattern or ("literal" if selection.resources else "any")
     found = [acl for acl in list_acls(target.admin()) if selection.matches(acl, pattern)]
     if not found:

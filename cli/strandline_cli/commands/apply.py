@@ -91,7 +91,7 @@ def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: boo
     The exit code is 0 if there are no changes, 1 if there are changes, and 2 on an error.
     """
     try:
-        changed = asyncio.run(_show_changes(data_dir, _load_all(names, others).documents, force=force))
+        changed = asyncio.run(_show_changes(data_dir, _load_all(names, others), force=force))
     except click.ClickException as error:
         error.exit_code = 2  # type: ignore[misc]
         raise
@@ -127,10 +127,11 @@ def _load(name: str) -> FolderContent:
         raise click.ClickException(str(error)) from error
 
 
-async def _show_changes(data_dir: Path, documents: Sequence[Document], *, force: bool) -> bool:
+async def _show_changes(data_dir: Path, content: FolderContent, *, force: bool) -> bool:
     """Print the changes, and return whether there are any."""
+    documents = content.documents
     async with open_store(data_dir) as store:
-        planner = await ApplyPlanner.read(store, documents, force=force)
+        planner = await ApplyPlanner.read(store, documents, force=force, namespaces=content.namespaces)
         planned, rejections = await plan_checked(planner, documents)
     changes = [(document, change) for document, change in planned if change.outcome is not Applied.UNCHANGED]
     for document, change in changes:
@@ -144,7 +145,7 @@ async def _show_changes(data_dir: Path, documents: Sequence[Document], *, force:
 async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, force: bool) -> None:
     documents = content.documents
     async with open_store(data_dir) as store:
-        planner = await ApplyPlanner.read(store, documents, force=force)
+        planner = await ApplyPlanner.read(store, documents, force=force, namespaces=content.namespaces)
         planned, rejections = await plan_checked(planner, documents)
         if rejections:
             raise click.ClickException("\n".join((*rejections, "nothing was applied")))

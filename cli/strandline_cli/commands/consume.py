@@ -41,6 +41,7 @@ from strandline_cli.client.positions import (
     list_offsets,
     name_offsets,
 )
+from strandline_cli.commands.words import has_option
 from strandline_cli.output import escape_json, printable, warn
 from strandline_operator.validation.quantity import format_time
 
@@ -179,8 +180,11 @@ def consume(
     # Escaping protects terminals. Programs need the exact bytes.
     as_text = functools.partial(format_text, show=show, exact=not sys.stdout.isatty())
     wanted = functools.partial(_is_wanted, key=key, headers=[_header(text) for text in headers])
-    settings = {"enable.partition.eof": bool(group) or not follow, "queued.max.messages.kbytes": 32 << 10}
-    with target.consumer(settings, group) as consumer:
+    settings: dict[str, Any] = {
+        "enable.partition.eof": bool(group) or not follow,
+        "queued.max.messages.kbytes": 32 << 10,
+    }
+    with target.consumer(settings | _group_settings(target) if group else settings, group) as consumer:
         reader = _Reader(
             consumer, wanted, format_json if as_json else as_text, follow=follow, commit=bool(group)
         )
@@ -200,6 +204,19 @@ def consume(
         except BrokenPipeError:
             # The reader closed the pipe, as `head` does. Python must not flush into it at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _group_settings(target: Target) -> dict[str, str]:
+    """Return the user's choices of where a new group starts and whether it commits, as kcat and Kafka's script apply them.
+
+    A file of `--properties` is often an application's, so its choices do not apply to this command.
+    """
+    is_kafkas_file = has_option("--consumer.config") or has_option("--command-config")
+    return {
+        name: target.settings[name]
+        for name in ("enable.auto.commit", "auto.offset.reset")
+        if name in target.settings and (is_kafkas_file or name not in target.optional)
+    }
 
 
 def _locate(

@@ -355,7 +355,7 @@ def describe_objects(
             click.echo()
         if slices:
             _print_partitions(items[number], slices)
-        _describe_object(obj, slices)
+        _describe_object(obj, slices, with_yaml=output == WIDE or not slices)
 
 
 def _print_partitions(topic: dict[str, Any], slices: list[PartitionSet]) -> None:
@@ -370,13 +370,21 @@ def _print_partitions(topic: dict[str, Any], slices: list[PartitionSet]) -> None
     )
 
 
-def _describe_object(obj: Object, slices: list[PartitionSet]) -> None:
+def _describe_object(obj: Object, slices: list[PartitionSet], *, with_yaml: bool) -> None:
     head = {
         key: obj["metadata"][key] for key in ("name", "labels", "annotations") if obj["metadata"].get(key)
     }
     shown = {"kind": obj["kind"], "metadata": head, "spec": obj["spec"]}
     shown["status"] = {key: value for key, value in (obj.get("status") or {}).items() if key != "conditions"}
-    click.echo(to_yaml(shown))
+    if with_yaml:
+        click.echo(to_yaml(shown))
+    elif obj["spec"]:
+        policy = obj["spec"].get("deletionPolicy", "Retain")
+        click.echo(
+            printable(
+                f"Topic object {head['name']}, deletionPolicy {policy}; -o wide shows its spec and status"
+            )
+        )
     for entry in (obj.get("status") or {}).get("conditions") or ():
         line = f"{entry['type']}={entry['status']} {entry['reason']}: {entry['message']}"
         click.echo(printable(line.rstrip(": ")))

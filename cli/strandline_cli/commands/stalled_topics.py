@@ -1,6 +1,7 @@
-"""Deletes Topic objects that manage no topic: it could not be created, or an older Topic has the same topic name.
+"""Deletes Topic objects without their topics: the topic could not be created, or an older Topic has the same topic name.
 
-Brokers do not know these objects, so DeleteTopics cannot delete them.
+Brokers do not know these objects, so DeleteTopics cannot delete them. DeleteTopics also ignores `deletionPolicy: Retain`,
+so kubectl's spelling `delete topic` deletes such an object here too.
 """
 
 from __future__ import annotations
@@ -41,6 +42,22 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
     return found | conflicting
 
 
+async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
+    """Return the Topics from manifests that have one of these names and whose deletion keeps the records, by that name."""
+    async with open_store(data_dir) as store:
+        objects, _ = await store.list(TOPIC)
+    found: dict[str, Object] = {}
+    for obj in objects:
+        topic = Topic.from_object(obj)
+        if (
+            topic.deletion_policy == "Retain"
+            and not topic.created_by_kafka_admin
+            and not _is_conflicting(obj)
+        ):
+            found |= dict.fromkeys({topic.name, topic.topic_name}.intersection(names), obj)
+    return found
+
+
 def _is_conflicting(obj: Object) -> bool:
     return bool(
         summary.condition(obj.get("status") or {}, "Stalled").get("reason") == Reason.RESOURCE_CONFLICT
@@ -48,7 +65,7 @@ def _is_conflicting(obj: Object) -> bool:
 
 
 async def delete(data_dir: Path, obj: Object) -> None:
-    """Delete a Topic that `find` returned. Raises ClickException if it has changed, because it may have records now."""
+    """Delete a Topic that was found here. Raises ClickException if it has changed, because it may have records now."""
     metadata = obj["metadata"]
     if _is_conflicting(obj):
         warn(

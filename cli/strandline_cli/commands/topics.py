@@ -31,7 +31,7 @@ from strandline_cli.client.connection import (
     no_topic,
     result_of,
 )
-from strandline_cli.client.denials import needs
+from strandline_cli.client.denials import needs, user_of
 from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
 _MAX_COUNTED_PARTITIONS = 1_000
+_WIDE_COLUMNS = ("UNPROTECTED", "STORED", "AGE")
 _COUNT_TIMEOUT_S = 3.0
 """A list must not wait long for a broker, because people use it to find out what is wrong."""
 _DELETION_ADVICE = (
@@ -87,7 +88,8 @@ def topics() -> None:
 def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     """List all topics, or the named topics.
 
-    RECORDS is counted as in `describe`, for a list of up to 1,000 partitions.
+    RECORDS is counted as in `describe`, for a list of up to 1,000 partitions. SIZE is one copy of the log with its
+    part in the bucket, rounded to two digits; the console instead adds up all replicas on the volumes.
     """
     if target.server:
         _list_remote(target, names, output)
@@ -119,7 +121,9 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
                     "no topics until the restore from the bucket ends; see: strandline status", err=True
                 )
                 return
-            table.extend([columns, *inspect.with_current_readiness(target.existing_data_dir, columns, rows)])
+            shown = [at for at, column in enumerate(columns) if output == WIDE or column not in _WIDE_COLUMNS]
+            rows = inspect.with_current_readiness(target.existing_data_dir, columns, rows)
+            table.extend(tuple(row[at] for at in shown) for row in (columns, *rows))
 
     inspect.with_store(target.existing_data_dir, read)
     if table:
@@ -176,6 +180,8 @@ def _print_table(target: Target, columns: Sequence[str], rows: Sequence[tuple[st
         at = columns.index("REASON") if "REASON" in columns else len(columns)
         counted = [(*row[:at], str(counts.get(row[0], "-")), *row[at:]) for row in rows]
         click.echo(format_table((*columns[:at], "RECORDS", *columns[at:]), counted))
+    elif target.server and target.settings.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT":
+        click.echo(printable(f"no topics that {user_of(target.settings)} may describe"), err=True)
     else:
         click.echo(
             "no topics; a client that writes to one creates it, or use a manifest: strandline apply -f topic.yaml",
@@ -456,7 +462,8 @@ def delete(names: Sequence[str], target: Target) -> None:
     A topic is hidden immediately, and its records are purged after its deletionGracePeriod (24h by default). Until then,
     `strandline topics undelete` brings it back.
 
-    In a data directory, the name of a Topic object that conflicts with an older one deletes only that object.
+    In a data directory, the name of a Topic object that conflicts with an older one deletes only that object. As with
+    kubectl, so does `strandline delete topic NAME` for a Topic from a manifest with deletionPolicy Retain.
     """
     if target.server:
         admin = _admin_for_existing(target, names)
@@ -467,8 +474,18 @@ def delete(names: Sequence[str], target: Target) -> None:
 
     from strandline_cli.commands import stalled_topics
     from strandline_cli.commands.undelete import deletion_warnings
+    from strandline_cli.store.summary import topic_name
 
     stalled = asyncio.run(stalled_topics.find(target.existing_data_dir, names))
+    parent = click.get_current_context().parent
+    if parent is not None and parent.command.name == "delete":
+        retaining = asyncio.run(stalled_topics.find_retaining(target.existing_data_dir, names))
+        for name in sorted(retaining.keys() - stalled.keys()):
+            warn(
+                f"topic/{name} has deletionPolicy Retain, so only the object is deleted, as with kubectl; to delete the "
+                f"topic and its records: strandline topics delete {topic_name(retaining[name])}"
+            )
+        stalled = retaining | stalled
     if existing := [name for name in names if name not in stalled]:
         admin = _admin_for_existing(target, existing)
         _warn(asyncio.run(deletion_warnings(target.existing_data_dir, existing)))

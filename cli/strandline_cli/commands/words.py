@@ -37,11 +37,19 @@ _FOLLOW = ("tail", "logs", "subscribe")
 # `topics.strandline.io/orders`, as `kubectl get -o name` prints it.
 _KIND = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
 _SPELLING = "strandline.spelling"
+_ARGUMENTS = "strandline.arguments"
 
 
 def is_spelled(*words: str) -> bool:
     """Return whether the running command was named with all these words, such as `seek` or `--reset-offsets`."""
     return set(words).issubset(click.get_current_context().meta.get(_SPELLING, ()))
+
+
+def has_option(name: str) -> bool:
+    """Return whether the command line has an option under this name, which may be one of several aliases."""
+    return any(
+        word.partition("=")[0] == name for word in click.get_current_context().meta.get(_ARGUMENTS, ())
+    )
 
 
 def _record_spelling(ctx: click.Context, word: str) -> None:
@@ -99,6 +107,7 @@ class Commands(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the command's name to the front, because it may follow its options or be written as an option."""
+        ctx.meta.setdefault(_ARGUMENTS, tuple(args))
         if args and args[0] in ("help", "version") and args[0] not in self.names():
             args = [*args[1:], f"--{args[0]}"]
         if args and args[0][:1] == "-" and not set(args) & {*ctx.help_option_names, "--version"}:

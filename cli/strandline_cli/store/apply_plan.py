@@ -18,14 +18,16 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any
 
-from strandline_broker.cluster import topic_config
+from strandline_broker.cluster import tenancy, topic_config
 from strandline_broker.cluster.cluster_settings import has_tiering
+from strandline_broker.cluster.formats import FORMAT_VERSION
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.json_patch import apply as apply_patch
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
+    NAMESPACE,
     TOPIC,
     USER,
     Cluster,
@@ -35,7 +37,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
-from strandline_cli.output import escape_json
+from strandline_cli.output import escape_json, plural
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
 from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
@@ -45,7 +47,8 @@ from strandline_operator.controller.adoption import (
     adoption_patch,
     current_replicas,
 )
-from strandline_operator.controller.losses import cluster_losses, config_losses
+from strandline_operator.controller.conditions import first_names
+from strandline_operator.controller.losses import ambiguous_settings, cluster_losses, config_losses
 from strandline_operator.controller.topics import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 from strandline_operator.validation.manifests import Document, validate
@@ -153,11 +156,21 @@ class ApplyPlanner:
 
     @classmethod
     async def read(
-        cls, store: SqliteStore, documents: Sequence[Document], *, force: bool = False
+        cls,
+        store: SqliteStore,
+        documents: Sequence[Document],
+        *,
+        force: bool = False,
+        namespaces: Mapping[str, Mapping[str, str]] | None = None,
     ) -> ApplyPlanner:
-        """Return a planner. `force` accepts a Cluster manifest under another name. Raises StoreError."""
+        """Return a planner. `force` accepts a Cluster manifest under another name. Raises StoreError.
+
+        `namespaces` has the labels of the Namespaces that will be written with the documents.
+        """
         world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
-        return cls(store, world, documents, force=force)
+        stored = (obj["metadata"] for obj in (await store.list(NAMESPACE))[0])
+        labels = {metadata["name"]: metadata.get("labels") or {} for metadata in stored}
+        return cls(store, replace(world, namespaces={**labels, **(namespaces or {})}), documents, force=force)
 
     async def plan(self, document: Document, old: Object | None = None) -> ObjectChange:
         """Return what a manifest changes in the stored object, or in `old` if that is given. Writes nothing.
@@ -174,10 +187,60 @@ class ApplyPlanner:
             raise _rejection(document, "is being deleted; apply it again when it is gone")
         try:
             if kind == CLUSTER:
-                return self._plan_cluster(document, old, wanted)
-            return self._plan_topic(document, old, wanted) if kind == TOPIC else _change(old, wanted)
+                change = self._plan_cluster(document, old, wanted)
+            else:
+                change = self._plan_topic(document, old, wanted) if kind == TOPIC else _change(old, wanted)
         except ManifestError as error:
             raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
+        return replace(change, warnings=(*change.warnings, *self._surprises(change)))
+
+    def _surprises(self, change: ObjectChange) -> Iterator[str]:
+        """Yield a warning for each valid value that will not have the effect that its author probably expects."""
+        before, after = (
+            topic_config.config_strings(obj["spec"].get("config")) if obj else {}
+            for obj in (change.old, change.new)
+        )
+        yield from ambiguous_settings(dict(sorted(after.items() - before.items())))
+        if change.new["kind"] == TOPIC and self._future_cluster is not None:
+            replicas, brokers = change.new["spec"].get("replicas", 1), self._future_cluster.replicas
+            if replicas > brokers:
+                yield (
+                    f"spec.replicas is {replicas}, but the cluster has {plural(brokers, 'broker')}, so the Topic will not "
+                    f"be ready; lower spec.replicas, or run: strandline scale {replicas}"
+                )
+
+    @cached_property
+    def _future_cluster(self) -> Cluster | None:
+        """The Cluster after these manifests are applied."""
+        cluster = self._world.cluster
+        for document in self._documents:
+            if document.key[0] == CLUSTER and cluster is not None:
+                declared = Cluster.from_object(localize(document.object, cluster.name))
+                cluster = (
+                    declared if "replicas" in document.given else replace(declared, replicas=cluster.replicas)
+                )
+        return cluster
+
+    @cached_property
+    def _future_tenants(self) -> tenancy.Tenants:
+        recorded = tenancy.recorded_tenants(self._world.state)
+        return tenancy.resolve(
+            self._future_cluster, recorded, self._world.namespaces, tuple, FORMAT_VERSION
+        ).granted
+
+    def _with_tenant_limits(self, existing: TopicSets, config: Mapping[str, str]) -> Mapping[str, str]:
+        tenant = tenancy.tenant_of_topic(self._future_tenants, existing.topic_name, existing.head.owner)
+        return config if tenant is None else tenancy.cap_retention(tenant, config)
+
+    def _tenant_losses(self) -> Iterator[str]:
+        """Yield a sentence for each way in which the tenants' limits shorten the retention of existing topics."""
+        topics: dict[str, list[str]] = {}
+        for sets in self._world.sets:
+            if not sets.head.deleting:
+                for loss in config_losses(sets.head.config, self._with_tenant_limits(sets, sets.head.config)):
+                    topics.setdefault(loss, []).append(sets.topic_name)
+        for loss, names in topics.items():
+            yield f"a tenant's limit applies to {first_names(sorted(names))}: {loss}"
 
     async def write(self, document: Document, planned: ObjectChange) -> ObjectChange:
         """Write a planned change, and plan it again if the object has changed meanwhile. Raises the errors of `plan`."""
@@ -287,6 +350,8 @@ class ApplyPlanner:
         if self._has_topics:
             defaults = (replace(self._world, cluster=version).topic_defaults for version in (before, after))
             losses += (f"the default of {loss}" for loss in config_losses(*defaults))
+        if before.spec.get("tenants") != after.spec.get("tenants"):
+            losses += self._tenant_losses()
         owner = self._manifest_name(old, wanted)
         if losses and owner not in (None, name) and not self._force:
             raise _rejection(
@@ -315,7 +380,10 @@ class ApplyPlanner:
         topic = Topic.from_object(wanted)
         existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
         if topic.is_foreign and old is None:
-            return _change(None, wanted)  # The controller decides whether the tenant may adopt a topic.
+            # The controller decides whether the tenant may adopt a topic. If so, the tenant's limits apply to it.
+            current = existing.head.config if existing is not None else {}
+            limited = self._with_tenant_limits(existing, current) if existing is not None else current
+            return ObjectChange(None, wanted, warnings=tuple(config_losses(current, limited)))
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
         elif existing is not None:
@@ -334,7 +402,7 @@ class ApplyPlanner:
             yield f"spec.replicas falls from {replicas} to {topic.replicas}, so fewer brokers hold each record"
         defaults = self._world.topic_defaults
         own = topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world))
-        yield from config_losses(existing.head.config, defaults | own)
+        yield from config_losses(existing.head.config, self._with_tenant_limits(existing, defaults | own))
 
 
 def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:

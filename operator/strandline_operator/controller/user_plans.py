@@ -196,7 +196,7 @@ def access_rules(user: User) -> tuple[AclRule, ...]:
                     one.get("host", "*"),
                 )
             )
-            for operation in one["operations"]
+            for operation in one.get("operations") or [one["operation"]]
         ]
     return tuple(dict.fromkeys(found))
 

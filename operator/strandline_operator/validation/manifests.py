@@ -38,6 +38,7 @@ MAX_ENTRIES: Final = 500_000
 _LONG_BYTES: Final = 2**20
 """Larger files in a directory are parsed only if they mention the API group, because they may be data files."""
 _NEAR_GROUP: Final = 0.8
+_QUOTE_ADVICE: Final = 'put it in quotes: "'
 
 _METADATA_FIELDS = (
     "name", "generateName", "namespace", "labels", "annotations", "finalizers", "ownerReferences", "uid",
@@ -299,10 +300,12 @@ def _load_one(
         content.documents.append(Document(file, valid, given))
     except ManifestError as error:
         number, prefix = where
-        content.problems += [
-            replace(problem, file=file, line=line_finder.line_of(number, f"{prefix}.{problem.field}"))
-            for problem in error.problems
-        ]
+        for problem in error.problems:
+            line, typed = line_finder.find(number, f"{prefix}.{problem.field}")
+            # YAML has turned `no` into false and `010` into 8, but the quotes belong around what the user typed.
+            start, advice, _ = problem.message.partition(_QUOTE_ADVICE)
+            message = f'{start}{advice}{typed}"' if advice and typed is not None else problem.message
+            content.problems.append(replace(problem, message=message, file=file, line=line))
 
 
 def _is_our_group(version: str, kind: object) -> bool:
@@ -320,8 +323,11 @@ class _LineFinder:
         self._text = text
         self._documents: list[Any] | None = None
 
-    def line_of(self, document: int, path: str) -> int:
-        """Return the line of a field such as `spec.config[retention.ms]` or of its closest ancestor, or 0 if unknown."""
+    def find(self, document: int, path: str) -> tuple[int, str | None]:
+        """Return the line of a field such as `spec.config[retention.ms]`, and its text if it is a scalar.
+
+        The line of a missing field is that of its closest ancestor, or 0 if it is unknown.
+        """
         import yaml
 
         if self._documents is None:
@@ -331,7 +337,7 @@ class _LineFinder:
             except yaml.YAMLError:  # Some valid JSON is not valid YAML.
                 self._documents = []
         if document >= len(self._documents):
-            return 0
+            return 0, None
         node, rest = self._documents[document], path
         line: int = node.start_mark.line + 1
         while rest := rest.removeprefix("."):
@@ -348,7 +354,7 @@ class _LineFinder:
                     break
             else:
                 break
-        return line
+        return line, node.value if isinstance(node, yaml.ScalarNode) and not rest else None
 
 
 FileCache = dict[Path, tuple[Signature, FolderContent]]

@@ -197,13 +197,22 @@ def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Probl
             elif isinstance(extra, Mapping):
                 yield from unknown_fields(item, extra, field)
             elif extra is None and not schema.get("x-kubernetes-preserve-unknown-fields"):
-                hint = (
-                    did_you_mean(str(key), properties) or f"; known fields: {', '.join(sorted(properties))}"
-                )
-                yield Problem(f"unknown field{hint}", field)
+                yield Problem(f"unknown field{_field_hint(str(key), properties, path)}", field)
     elif isinstance(value, list) and "items" in schema:
         for index, item in enumerate(value):
             yield from unknown_fields(item, schema["items"], child_path(path, index))
+
+
+def _field_hint(key: str, properties: Schema, path: str) -> str:
+    """Return advice for an unknown field. Wrong indentation is likelier than a similar name."""
+    parents = [
+        name for name, child in properties.items() if name != "status" and key in child.get("properties", {})
+    ]
+    if re.fullmatch(r"[a-z]+(\.[a-z]+)+", key) and "config" in properties:
+        parents = ["config"]
+    if len(parents) == 1:
+        return f"; indent it under {child_path(path, parents[0])}"
+    return did_you_mean(key, properties) or f"; known fields: {', '.join(sorted(properties))}"
 
 
 def to_json_schema(schema: Schema) -> dict[str, Any]:

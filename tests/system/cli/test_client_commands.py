@@ -264,8 +264,10 @@ def test_the_data_dir_option_overrides_the_environment(shell: Shell) -> None:
     shell.out("produce", "here", text=b"x")
     listed = shell.out("topics", "--data-dir", ".strandline")
     assert listed.startswith("NAME")
-    assert "UNPROTECTED" in listed
-    assert "UNPROTECTED" not in shell.out("topics")
+    assert "SIZE" in listed
+    assert "UNPROTECTED" not in listed
+    assert "UNPROTECTED" in shell.out("topics", "-o", "wide", "--data-dir", ".strandline")
+    assert "SIZE" not in shell.out("topics")
     assert "there is no cluster in nowhere" in shell.error("consume", "here", "--data-dir", "nowhere")
 
 
@@ -565,3 +567,17 @@ def test_a_reset_of_one_partition_skips_one_record_however_often_it_runs(shell: 
         "next2",
     ]
     assert "also commits" in shell.run("consume", "stuck", "-g", "stuck", "-k", "a").stderr
+
+
+def test_a_consumer_that_is_told_not_to_commit_keeps_the_offsets(shell: Shell) -> None:
+    shell.out("topics", "create", "peeked", "-p", "1")
+    shell.out("produce", "peeked", text=b"a\nb\n")
+    shell.out("groups", "reset", "peeked", "-t", "peeked", "--to", "1")
+    (shell.folder / "peek.properties").write_text("enable.auto.commit=false\n")
+    for options, offset in (
+        ("-X enable.auto.commit=false", 1),
+        ("--consumer.config peek.properties", 1),
+        ("--properties peek.properties", 2),
+    ):
+        assert shell.out("consume", "peeked", "-g", "peeked", *options.split()) == "b\n"
+        assert committed(shell, "peeked") == [offset]

@@ -382,8 +382,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         assert (found["running"], found["topics"], found["brokers"][0]["state"]) == (True, 1, "running")
         code, out, _ = strandline("topics", "--data-dir", data)
         assert out.splitlines()[0].split() == [
-            "NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE",
-            "SIZE", "RECORDS", "REASON",
+            "NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE", "SIZE", "RECORDS", "REASON",
         ]  # fmt: skip
         file.write_text(TOPIC % ("orders", 1))
         code, _, err = strandline("apply", "-f", str(file), "--data-dir", data)

@@ -7,8 +7,9 @@ import yaml
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, User
 from strandline_cli.dev.folder_sync import FolderSync
+from strandline_operator.controller.user_plans import access_rules
 
 ROOT = Path(__file__).parents[4]
 USERS_EXAMPLE = ROOT / "manifests/examples/users.yaml"
@@ -185,3 +186,62 @@ def test_a_renamed_topic_object_keeps_its_records(cluster, folder):
     cluster.settle()
     assert cluster.get(TOPIC, "renamed")["status"]["topicId"] == topic_id
     assert not any(one["spec"]["deleting"] for one in cluster.objects(PARTITION_SET))
+
+
+def test_the_examples_apply_to_a_new_cluster_without_a_complaint(cluster):
+    result = invoke("apply", "-f", ROOT / "examples", "--data-dir", cluster.path)
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("spec", "warning"),
+    [
+        ({"config": {"cleanup.policy": ""}}, "grows without limit"),
+        ({"config": {"retention.ms": "6M"}}, "means minutes"),
+        ({"replicas": 4}, "has 3 brokers, so the Topic will not be ready"),
+    ],
+)
+def test_a_valid_but_surprising_topic_gets_a_warning(cluster, spec, warning):
+    result = apply(cluster, manifest(TOPIC, "orders", **spec))
+    assert (result.stdout, warning in result.stderr) == ("topic/orders created\n", True)
+
+
+def test_a_topic_may_use_the_brokers_that_the_same_apply_adds(cluster):
+    text = manifest(TOPIC, "orders", replicas=4, config={"retention.ms": "6m"}) + manifest(
+        CLUSTER, "demo", replicas=4
+    )
+    assert apply(cluster, text).stderr == ""
+
+
+def test_a_new_tenants_limit_names_the_topics_whose_retention_it_shortens(cluster):
+    for name in ("shop.orders", "other"):
+        cluster.add_topic(name, partitions=1, replicas=1)
+    tenants = [{"namespace": "shop", "limits": {"retentionMs": 1000}}]
+    result = apply(cluster, manifest(CLUSTER, "demo", **SECURED, tenants=tenants), "--force")
+    assert "limit applies to shop.orders: retention.ms changes from 604800000 to 1000" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("lines", "hint"),
+    [
+        ("  topicName: no", 'put it in quotes: "no"'),
+        ("  topicName: 010", 'put it in quotes: "010"'),
+        ("  retention.ms: 7d", "indent it under spec.config"),
+        ("partitions: 3", "indent it under spec"),
+    ],
+)
+def test_a_hint_keeps_what_was_typed(cluster, lines, hint):
+    assert hint in apply(cluster, manifest(TOPIC, "orders") + lines).stderr
+
+
+def test_a_user_may_have_strimzis_single_operation(cluster):
+    def user(**rule):
+        acls = [{"resource": {"type": "topic", "name": "orders"}, **rule}]
+        spec = {"authentication": {"type": "tls"}, "authorization": {"type": "simple", "acls": acls}}
+        return manifest(USER, "app", clusterRef={"name": "any"}, username="CN=app", **spec)
+
+    for invalid in (user(), user(operation="Read", operations=["Write"])):
+        assert "list the operations in operations" in apply(cluster, invalid).stderr
+    assert apply(cluster, user(operation="Read")).stdout == "user/app created\n"
+    (stored,) = cluster.objects(USER)
+    assert [rule.operation.text for rule in access_rules(User.from_object(stored))] == ["Read"]

@@ -13,11 +13,14 @@ import pytest
 from click.core import ParameterSource
 from click.testing import CliRunner
 from confluent_kafka import KafkaError
+from tests.harness.commands import invoke
 
 from strandline_cli.client.admin import groups, python_client
+from strandline_cli.client.admin.acls import Acl
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.connection import Target, explain
 from strandline_cli.client.positions import Kind, Position, parse
+from strandline_cli.commands import acls
 from strandline_cli.commands.produce import InputError, parse_json, read_lines
 from strandline_cli.commands.topic_contents import describe_retention
 from strandline_cli.main import main
@@ -332,3 +335,37 @@ def test_a_group_with_an_empty_name_does_not_hide_the_others(monkeypatch: pytest
     found, (error,) = AllGroups(None, None, SimpleNamespace(use=nullcontext)).list_all()
     assert list(found) == ["g"]
     assert "empty name" in error
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "message"),
+    [
+        (["--server", ""], "", "--server is empty"),
+        (["--server", " ,"], "", "--server is empty"),
+        ([], "bootstrap.servers=", "bootstrap.servers is empty"),
+        ([], "bootstrap.server=h:1", "write bootstrap.servers"),
+        ([], "KAFKA_BOOTSTRAP_SERVERS=h:1", "write bootstrap.servers"),
+        ([], "metadata.broker.list=h:1", "write bootstrap.servers"),
+        (["-X", "brokers=h:1"], "", "write bootstrap.servers"),
+        (["--server", "h:1"], "security_protocol=SSL", "write security.protocol"),
+    ],
+)
+def test_an_empty_or_misspelled_setting_selects_no_cluster(
+    tmp_path, monkeypatch, options, file, message
+) -> None:
+    monkeypatch.setattr(Target, "admin", lambda _: pytest.fail("the command tried to connect"))
+    (tmp_path / "client.properties").write_text(file)
+    result = invoke("topics", "delete", "t", "--properties", "client.properties", *options, folder=tmp_path)
+    assert (result.exit_code > 0, message in result.stderr) == (True, True), result.stderr
+
+
+@pytest.mark.parametrize(("verb", "count"), [("--remove", 1), ("delete", 3)])
+def test_kafkas_spelling_removes_only_the_acl_that_kafka_would(monkeypatch, verb, count) -> None:
+    found = [
+        Acl("User:a", "Topic", "t", "Literal", operation, "Allow", host)
+        for operation, host in (("All", "*"), ("Read", "*"), ("All", "192.0.2.1"))
+    ]
+    monkeypatch.setattr(Target, "admin", lambda _: None)
+    monkeypatch.setattr(acls, "list_acls", lambda _: found)
+    result = invoke("acls", verb, "--allow-principal", "User:a", "--topic", "t", "--dry-run")
+    assert result.stdout.count("User:a") == count

@@ -7,7 +7,7 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, new_object
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, PartitionSet, new_object
 from strandline_broker.cluster.sqlite_store import Engine
 from strandline_cli.commands import stalled_topics
 
@@ -80,3 +80,13 @@ def test_commands_name_the_next_step_without_a_cluster_and_during_a_restore(clus
     cluster.use(lambda store: store.create(CLUSTER, new_object(CLUSTER, "demo", spec)))
     cluster.settle()
     assert "until the restore from the bucket ends" in invoke("topics", "--data-dir", cluster.path).stderr
+
+
+def test_kubectls_spelling_keeps_the_records_of_a_topic_with_the_policy_retain(cluster):
+    cluster.add_topic("orders", partitions=1, replicas=1)
+    result = invoke("delete", "topic", "orders", "--data-dir", cluster.path)
+    assert (result.exit_code, "strandline topics delete orders" in result.stderr) == (0, True)
+    cluster.settle()
+    assert cluster.objects(TOPIC) == []
+    slices = map(PartitionSet.from_object, cluster.objects(PARTITION_SET))
+    assert [slice_.deleting for slice_ in slices if slice_.topic_name == "orders"] == [False]
