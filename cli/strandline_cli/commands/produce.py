@@ -14,8 +14,9 @@ import io
 import re
 import shlex
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -170,12 +171,11 @@ def produce(
     # A producer's first request may create the topic, so look it up first.
     before = _describe(admin, topic)
     producer = target.producer(topic, settings)
-    partitions = _partition_count(producer, topic)
+    _check_topic(producer, topic)
     if before is None:
         _note_creation(admin, topic)
     _check_permission(topic, before or _describe(admin, topic))
-    is_by_default_hash = partitions != 1 and partition is None and "partitioner" not in target.settings
-    writer = _Writer(producer, topic, partition, warn_about_keys=is_by_default_hash)
+    writer = _Writer(producer, topic, partition, has_partitioner="partitioner" in target.settings)
     writer.run(
         names or [_STDIN],
         read_whole if whole_file else functools.partial(read_lines, encoding=encoding),
@@ -238,15 +238,14 @@ def _check_permission(topic: str, description: Any) -> None:
         raise click.ClickException(f"topic {topic}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
 
 
-def _partition_count(producer: Producer, topic: str) -> int:
-    """Return the number of partitions, or 0 while the topic is being auto-created. Raises ClickException."""
+def _check_topic(producer: Producer, topic: str) -> None:
+    """Check that the topic exists or is being auto-created. Raises ClickException."""
     from confluent_kafka import KafkaError
 
     for _ in range(_TOPIC_POLLS):
-        found = producer.list_topics(topic, timeout=30).topics[topic]
-        error = found.error
+        error = producer.list_topics(topic, timeout=30).topics[topic].error
         if error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE:
-            return len(found.partitions)
+            return
         if error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise click.ClickException(f"topic {topic}: {explain(error)}")
         producer.poll(0.2)
@@ -257,7 +256,7 @@ class _Writer:
     """Sends records in order and tracks their delivery."""
 
     def __init__(
-        self, producer: Producer, topic: str, partition: int | None, *, warn_about_keys: bool
+        self, producer: Producer, topic: str, partition: int | None, *, has_partitioner: bool
     ) -> None:
         from confluent_kafka import KafkaException
 
@@ -265,7 +264,7 @@ class _Writer:
         self._producer = producer
         self._topic = topic
         self._partition = -1 if partition is None else partition
-        self._warn_about_keys = warn_about_keys
+        self._warn_about_keys = partition is None and not has_partitioner
         self._warn_about_partition_field = partition is None
         self._written = 0
         self._failure = ""
@@ -316,14 +315,7 @@ class _Writer:
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
     def _send(self, record: Record, location: str) -> None:
-        if self._warn_about_keys and record.key is not None:
-            self._warn_about_keys = False
-            warn(_OTHER_PARTITIONER)
-        if self._warn_about_partition_field and record.names_partition:
-            self._warn_about_partition_field = False
-            warn(
-                'the field "partition" is ignored, and the key chooses the partition; to choose one, use --partition'
-            )
+        self._warn_about_placement(record)
         while True:
             try:
                 self._producer.produce(
@@ -343,6 +335,33 @@ class _Writer:
             else:
                 self._producer.poll(0)
                 return
+
+    def _warn_about_placement(self, record: Record) -> None:
+        """Warn once for each reason why a record may reach another partition than the user expects."""
+        if self._warn_about_keys and record.key is not None:
+            self._warn_about_keys = False
+            if not self._has_one_partition():
+                warn(_OTHER_PARTITIONER)
+        if self._warn_about_partition_field and record.names_partition:
+            self._warn_about_partition_field = False
+            if not self._has_one_partition():
+                warn(
+                    'the field "partition" is ignored, and the key chooses the partition; to choose one, use --partition'
+                )
+
+    def _has_one_partition(self) -> bool:
+        """Return whether the topic is known to have one partition. This waits for a topic that is being created."""
+        deadline = time.monotonic() + TIMEOUT_S
+        with suppress(self._kafka_exception):  # The record's delivery reports the failure.
+            while time.monotonic() < deadline:
+                if (
+                    found := self._producer.list_topics(self._topic, timeout=TIMEOUT_S)
+                    .topics[self._topic]
+                    .partitions
+                ):
+                    return len(found) == 1
+                self._producer.poll(0.1)
+        return False
 
     def _delivered(self, location: str, error: KafkaError | None, _: object) -> None:
         if error is None:
