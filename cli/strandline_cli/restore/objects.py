@@ -9,11 +9,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from uuid import UUID
 
 from strandline_broker.cluster import internal_topics, placement, transitions
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORED_FROM,
+    API_VERSION,
     CREATED_BY_KAFKA_ADMIN,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
@@ -130,8 +132,8 @@ def _slices(
             continue
         # The bucket does not have the topic's grace period, so the default period starts again at the restore.
         obj = transitions.mark_deleting(part, format_time(manifest.deleted_at_ms)).to_object()
-        grace_ms = max(0, now_ms - manifest.deleted_at_ms) + DEFAULT_GRACE_PERIOD_MS
-        obj["metadata"]["annotations"] = {ANNOTATION_GRACE_PERIOD: f"{grace_ms // 1000}s"}
+        grace = timedelta(milliseconds=max(0, now_ms - manifest.deleted_at_ms) + DEFAULT_GRACE_PERIOD_MS)
+        obj["metadata"]["annotations"] = {ANNOTATION_GRACE_PERIOD: f"{grace.days}d{grace.seconds}s"}
         yield obj
 
 
@@ -208,21 +210,23 @@ async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Seque
 
 async def _release_fields(store: ClusterStore, topic: Object) -> None:
     """Give up Kubernetes' field ownership of a restored Topic's spec, so that server-side apply can change it."""
-    metadata = topic["metadata"]
-    entries = metadata.get("managedFields") or []
-    owner = next((entry for entry in entries if "f:spec" in entry.get("fieldsV1", {})), None)
-    if owner is None or any(entry.get("operation") == "Apply" for entry in entries):
-        return
     # One entry must remain. Otherwise the first apply would assign all fields to the manager `before-first-apply`.
-    kept = {**owner, "fieldsV1": {"f:metadata": {"f:annotations": {f"f:{ANNOTATION_RESTORED_FROM}": {}}}}}
-    operation = {"op": "replace", "path": "/metadata/managedFields", "value": [kept]}
-    with contextlib.suppress(Conflict):  # A manifest has changed the spec.
+    entry = {
+        "manager": "strandline-restore",
+        "operation": "Update",
+        "apiVersion": API_VERSION,
+        "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:metadata": {"f:annotations": {f"f:{ANNOTATION_RESTORED_FROM}": {}}}},
+    }
+    path, metadata = "/metadata/managedFields", topic["metadata"]
+    # Entries of applies sort first, so the test fails if a manifest was applied, or if the store has no field ownership.
+    with contextlib.suppress(Conflict):
         await store.patch_if(
             TOPIC,
             metadata["name"],
             uid=metadata["uid"],
-            tests=[("/metadata/generation", 1)],
-            operations=[operation],
+            tests=[(f"{path}/0/operation", "Update")],
+            operations=[{"op": "replace", "path": path, "value": [entry]}],
         )
 
 

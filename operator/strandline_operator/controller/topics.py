@@ -26,6 +26,7 @@ from uuid import UUID
 
 from strandline_broker.cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
 from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORED_FROM,
     CLUSTER,
     CLUSTER_STATE,
     MAX_PURGED_IDS,
@@ -87,6 +88,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
         return outcome
     if owner is not None and owner is not topic:
+        if topic.is_placeholder and not owner.is_foreign:
+            outcome.actions += remove_superseded(topic)
         outcome.problems.append(
             Problem(
                 Reason.RESOURCE_CONFLICT,
@@ -123,6 +126,11 @@ def _conflict_message(topic: Topic, owner: Topic) -> str:
         return (
             f"the topic {topic.topic_name} is managed by a Topic in {place}; this Topic adopts it when that one is "
             "deleted with deletionPolicy Retain"
+        )
+    if ANNOTATION_RESTORED_FROM in owner.meta.annotations:
+        return (
+            f"the topic {topic.topic_name} belongs to the Topic {owner.name}, which a restore created; delete that Topic "
+            "with deletionPolicy Retain, and this Topic adopts the records"
         )
     return (
         f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "

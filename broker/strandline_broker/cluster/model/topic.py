@@ -52,12 +52,21 @@ class Topic(DeclaredObject):
         return self.meta.namespace if self.is_foreign else ""
 
     @property
-    def precedence(self) -> tuple[str, bool, str]:
+    def precedence(self) -> tuple[bool, str, bool, str]:
         """The sort key among the Topics of one topic name. The lowest manages the topic.
 
         Creation times have whole seconds. Within a second, the Topic that already manages the topic has the finalizer.
         """
-        return self.meta.creation_timestamp, TOPIC_FINALIZER not in self.meta.finalizers, self.uid
+        is_new = TOPIC_FINALIZER not in self.meta.finalizers
+        return self.is_placeholder, self.meta.creation_timestamp, is_new, self.uid
+
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether a restore created the object in place of a declared Topic, and it is still unchanged."""
+        meta = self.meta
+        return (
+            meta.annotations.keys() == {ANNOTATION_RESTORED_FROM} and not meta.labels and meta.generation <= 1
+        )
 
     @property
     def is_generated(self) -> bool:

@@ -9,6 +9,7 @@ from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
+from tests.harness.trio import patch_spec
 
 from strandline_broker.cluster import store as cluster_store
 from strandline_broker.cluster.model import (
@@ -139,6 +140,53 @@ async def test_topics_that_arrive_with_the_cluster_wait_and_then_adopt(tmp_path)
         assert status["gaps"] == [{"topic": "orders", "partition": 0, "endOffset": 60, "highWatermark": 71}]
         assert status["lastUploadTime"] in new.condition("Restored")["message"]
         assert "Exactly-once does not hold" in new.condition("Restored")["message"]
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_late_topic_replaces_the_restored_one_unless_that_was_edited(tmp_path, is_edited):
+    async def test():
+        async with site(tmp_path, await lost_cluster()) as new:
+            await new.reaches("Completed")
+            await new.start_broker()
+            if is_edited:
+                await patch_spec(new.store, TOPIC, "orders", "config", {"retention.ms": "5000000"})
+            await asyncio.sleep(5)
+            spec = {"clusterRef": {"name": "test"}, "topicName": "orders", "deletionPolicy": "Delete"}
+            await new.store.create(TOPIC, new_object(TOPIC, "from-git", spec))
+            await asyncio.sleep(5)
+            topics = {topic.name: topic for topic in new.view.topic_objects()}
+            ready = next(one for one in topics["from-git"].status["conditions"] if one["type"] == "Ready")
+            assert new.view.topic_by_name("orders").topic_id == ORDERS.topic_id
+            if is_edited:
+                assert "Topic orders, which a restore created; delete that Topic" in ready["message"]
+            else:
+                assert (list(topics), ready["status"]) == (["from-git"], "True")
+                assert (topics["from-git"].partitions, topics["from-git"].config) == (
+                    2,
+                    {"retention.ms": "-1"},
+                )
+
+    run(test())
+
+
+@scenario
+async def test_a_deleted_topic_that_lost_an_object_does_not_stall_the_restore(tmp_path):
+    bucket = await lost_cluster()
+    intact, broken = (
+        TopicKeys(OLD, name, UUID(int=number)) for number, name in enumerate(("intact", "broken"), 8)
+    )
+    for keys in (intact, broken):
+        await put_partition(bucket, keys.partition(0), (0, 5, 10))
+        await put_topic(bucket, keys, 1, deleted_at_ms=7)
+    del bucket.objects[
+        max(key for key in bucket.objects if key.startswith(broken.prefix) and key.endswith(".seg"))
+    ]
+    async with site(tmp_path, bucket) as new:
+        status = await new.reaches("Completed")
+        assert f"1 topic did not come back: broken-{broken.topic_id}" in status["warnings"]
+        sets = (await new.store.list(PARTITION_SET))[0]
+        assert [obj["spec"]["topicName"] for obj in sets if obj["spec"].get("deleting")] == ["intact"]
+        assert not any(key.startswith(f"{new.cluster_id}/topics/broken") for key in bucket.objects)
 
 
 @scenario
