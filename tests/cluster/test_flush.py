@@ -32,6 +32,7 @@ from strandline_broker.server import registration
 from strandline_broker.tiering import cluster_recorder
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cli.commands.tier_flush import result_lines
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import (
     DEADLINE_S,
@@ -134,10 +135,13 @@ def test_a_flush_uploads_the_tail_and_its_digest_reveals_later_writes(tmp_path):
             }
             flush = (await cluster.record()).flush
             assert (flush.quiescent, flush.written_after, flush.contents) == (
-                True,
+                False,
                 False,
                 await cluster.digest(),
             )
+            # Nothing was written, but part of a transaction could be in the topic that opted out.
+            assert status.flush.quiescent
+            assert "preserves exactly-once" not in " ".join(result_lines(status))
 
             await write(cluster.three, 3, 4)
             await eventually(cluster.record, lambda record: record.flush.written_after)
@@ -295,6 +299,8 @@ def test_offline_partitions_and_old_brokers_are_named_and_the_rest_is_uploaded(t
             await three.crash(broker_id)
             assert (await cluster.flush(blocked_timeout_s=3)).problems == ("offline: t:1",)
             assert await cluster.end() == 2
+            record = await eventually(cluster.record, lambda record: record.blocked_flush)
+            assert record.blocked_flush.problems == ("offline: t:1",)
 
             with pytest.MonkeyPatch.context() as old:
                 old.setattr(registration, "FORMAT_VERSION", 2)
@@ -304,6 +310,7 @@ def test_offline_partitions_and_old_brokers_are_named_and_the_rest_is_uploaded(t
             (problem,) = (await cluster.flush("two", blocked_timeout_s=3)).problems
             assert problem.startswith(f"broker {broker_id} runs an earlier version")
             assert problem.endswith("t:1")
+            assert (await cluster.record()).blocked_flush is None, "the old broker could not read that record"
 
     run(test())
 

@@ -19,7 +19,15 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.flush import FlushPhase, FlushState, flush_of, is_being_purged
+from strandline_broker.cluster.flush import (
+    FlushPhase,
+    FlushState,
+    duties,
+    flush_of,
+    is_being_purged,
+)
+from strandline_broker.cluster.flush import problems as flush_problems
+from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -37,6 +45,7 @@ from strandline_broker.cluster.store import StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
 from strandline_tiered.cluster_record import (
     REFRESH_INTERVAL_MS,
+    BlockedFlush,
     ClusterRecord,
     Contents,
     Flush,
@@ -66,8 +75,11 @@ SETTLE_S = 0.5
 """Delay before writing, so that a burst of changes causes one write."""
 TOPICS_INTERVAL_S = 10.0
 """Minimum interval between two lists of Topics, which are large while a client creates thousands."""
+BLOCKED_FLUSH_INTERVAL_S = 3.0
+"""Interval at which the problems of an unfinished flush are recorded."""
 _CREDENTIALS = "/credentials"
 """Stands for the Secret of the credentials among the names of AccessRules objects, which contain no slash."""
+_UNFINISHED = (FlushPhase.UPLOADING, FlushPhase.VERIFYING)
 
 
 class ClusterRecorder:
@@ -101,6 +113,8 @@ class ClusterRecorder:
         # When each vanished AccessRules object, or the Secret of the credentials, was first missed.
         self._absent_since: dict[str, float] = {}
         self._client_topics: set[str] = set()
+        # The users that a restore could not give a password. They stay in the record until they get one.
+        self._without_password: set[str] = set()
         # When to list the Topics again, or None if no topic was created since the last list.
         self._topics_due_at: float | None = None
         self.stored: ClusterRecord | None = None
@@ -133,6 +147,8 @@ class ClusterRecorder:
         due_at = min([self._refresh_at, *(since + ABSENCE_S for since in self._absent_since.values())])
         if self._topics_due_at is not None:
             due_at = min(due_at, self._topics_due_at)
+        if flush_of(self._view.state).phase in _UNFINISHED:
+            due_at = min(due_at, self._clock.monotonic() + BLOCKED_FLUSH_INTERVAL_S)
         return max(due_at - self._clock.monotonic(), SETTLE_S)
 
     def _on_change(self, change: Change) -> None:
@@ -172,6 +188,7 @@ class ClusterRecorder:
                 self.stored = await self._load()
                 self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, {}
                 self._topics_due_at = 0.0
+                self._without_password = _users_without_password(self.stored)
             wanted = await self._build_record(cluster)
             if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
                 return True
@@ -204,6 +221,7 @@ class ClusterRecorder:
             written_at_ms=self._clock.now_ms(),
             contents=contents,
             flush=_finished_flush(flush_of(state)) or former.flush,
+            blocked_flush=self._blocked_flush(),
             deleted_at_ms=(former.deleted_at_ms or self._clock.now_ms())
             if is_being_purged(cluster)
             else None,
@@ -211,6 +229,15 @@ class ClusterRecorder:
                 former.next_producer_id_block, state.next_producer_id_block if state else 0
             ),
         )
+
+    def _blocked_flush(self) -> BlockedFlush | None:
+        """Return the problems of an unfinished flush, so that a restore can name the partitions that it lacks."""
+        view, flush = self._view, flush_of(self._view.state)
+        if flush.phase not in _UNFINISHED or view.format_version < FORMAT_6:
+            return None
+        assigned = duties(part for part in view.partition_sets() if part.topic_id not in view.purged_ids)
+        found = flush_problems(flush, view.leases, assigned)
+        return BlockedFlush(flush.requested_at_ms, tuple(found)) if found else None
 
     async def _contents(self, cluster: Cluster) -> Contents:
         """Collect the ACLs, quotas, users and topics that clients created, and the broker and group configurations.
@@ -233,14 +260,17 @@ class ClusterRecorder:
         entries = {
             key: entry for key, entry in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)
         }
-        users = tuple(sorted(entry.name for entry in entries.values()))
+        self._without_password -= {entry.name for entry in entries_of(secret).values()}
+        users = tuple(sorted({entry.name for entry in entries.values()} | self._without_password))
         credentials = {key: secret[key] for key in entries}
         # A topic stays listed while it exists, even without its Topic object.
         names = self._client_topics | {
             name for name in former.client_topics if state is None or name in view.topics
         }
         vanished = former.access_rules.keys() - rules.keys()
-        kept = self._keep_absent(vanished | {_CREDENTIALS} if former.users and not secret else vanished)
+        if not secret and not self._without_password.issuperset(former.users):
+            vanished.add(_CREDENTIALS)
+        kept = self._keep_absent(vanished)
         rules |= {name: former.access_rules[name] for name in kept - {_CREDENTIALS}}
         if _CREDENTIALS in kept:
             users, credentials = former.users, dict(former.credentials)
@@ -285,13 +315,22 @@ class ClusterRecorder:
         return {name for name, since in self._absent_since.items() if now < since + ABSENCE_S}
 
 
+def _users_without_password(record: ClusterRecord | None) -> set[str]:
+    """Return the users of a restored cluster whose passwords its record does not have."""
+    if record is None or record.lineage is None or record.contents is None:
+        return set()
+    return set(record.contents.users) - {
+        entry.name for entry in entries_of(record.contents.credentials).values()
+    }
+
+
 def _finished_flush(flush: FlushState) -> Flush | None:
     """Return the record's entry for a flush whose data is in the bucket, and None for an unfinished one."""
     if flush.phase not in (FlushPhase.RECORDING, FlushPhase.COMPLETE):
         return None
-    return Flush(
-        flush.requested_at_ms, flush.completed_at_ms, flush.contents, flush.quiescent, flush.written_after
-    )
+    # The digest omits topics that opted out, and a restore cannot recognize them if they have opted in since.
+    quiescent = flush.quiescent and not flush.opted_out_count
+    return Flush(flush.requested_at_ms, flush.completed_at_ms, flush.contents, quiescent, flush.written_after)
 
 
 def _is_unchanged(wanted: ClusterRecord, stored: ClusterRecord | None) -> bool:

@@ -148,7 +148,9 @@ def result_lines(status: FlushStatus) -> Iterator[str]:
     result = status.flush
     if status.is_complete:
         yield "flushed: everything that was committed before the request is in the bucket"
-        if result.quiescent:
+        if result.quiescent and result.opted_out_count:
+            yield "nothing was written during the flush, but exactly-once needs the topics that opted out too"
+        elif result.quiescent:
             yield "nothing was written during the flush, so a restore of this state preserves exactly-once"
         else:
             yield "clients wrote during the flush; for a restore with exactly-once, stop them and flush again"
