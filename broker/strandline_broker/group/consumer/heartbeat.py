@@ -90,7 +90,7 @@ def heartbeat(
     member_id = request.member_id or new_member_id(rng)
     membership.check_size(group, member_id, out)
     if request.pattern and request.pattern not in group.patterns:
-        patterns.compile_pattern(request.pattern)
+        patterns.validate(request.pattern)
     if request.member_epoch == JOIN_EPOCH:
         _admit(group, member_id, request.instance_id, out)
     else:

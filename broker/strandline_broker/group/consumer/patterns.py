@@ -9,6 +9,7 @@ Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handle
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -24,12 +25,66 @@ RESOLVE = "resolve"
 
 #: A group's patterns are resolved at most this often.
 MIN_REFRESH_INTERVAL_MS = 10_000
-#: Limit on the memory of one compiled pattern, which also limits the time to compile it.
+#: Limit on the memory of one compiled pattern.
 _MAX_PATTERN_MEMORY_BYTES = 1 << 20
+#: RE2 expands each class such as `\pL` to hundreds of ranges before it applies its memory limit.
+MAX_UNICODE_CLASSES = 16
+#: RE2 also expands `x{2,9}` first, and its compile time is quadratic in the number of optional parts.
+MAX_EXPANDED_PARTS = 4_000
+_TOKEN = re.compile(
+    r"""
+      (?P<empty> \\Q\\E | \(\?[a-zA-Z-]*\) )                        # a repetition after these applies to what precedes them
+    | \\Q.*?(?:\\E|\Z) | \\x\{[0-9a-fA-F]*\} | \\.                 # escapes
+    | \[ \^? \]? (?: \[:\^?[a-z]+:\] | \\. | [^\]] )* \]?          # a character class
+    | (?P<open> \(\?? ) | (?P<close> \) ) | (?P<once> [?*+]\?? )
+    | \{ (?P<low> [0-9]{1,9} ) (?: , (?P<high> [0-9]{0,9} ) )? \} \??
+    """,
+    re.VERBOSE | re.DOTALL,
+)
 # Work, in the units of `slices`.
 _MATCH_WORK = 4
 _AUTHORIZE_WORK = 5
 _COMPILE_WORK = 50
+
+
+def validate(pattern: str) -> None:
+    """Raise KafkaError(INVALID_REGULAR_EXPRESSION) if a member's pattern is invalid or too costly to compile."""
+    if pattern.count(r"\p") + pattern.count(r"\P") > MAX_UNICODE_CLASSES:
+        raise _invalid(
+            pattern,
+            f"it has more than {MAX_UNICODE_CLASSES} Unicode classes; topic names need only classes like [a-z]",
+        )
+    if _count_expanded_parts(pattern) > MAX_EXPANDED_PARTS:
+        raise _invalid(
+            pattern,
+            f"it expands to more than {MAX_EXPANDED_PARTS} groups and repetitions; use * or + instead of counts",
+        )
+    compile_pattern(pattern)
+
+
+def _count_expanded_parts(pattern: str) -> int:
+    """Count the groups and repetitions after `x{n,m}` has become m copies of `x`. Stop soon after the limit."""
+    total, opened_at = 0, []
+    # The count of the expression to which a repetition at the position `operand_end` applies.
+    operand = operand_end = 0
+    for token in _TOKEN.finditer(pattern):
+        if token.start() != operand_end:
+            operand = 0
+        operand_end, before = token.end(), total
+        if token["open"]:
+            opened_at.append(total)
+            total, operand = total + 1, 0
+        elif token["close"] and opened_at:
+            operand = total - opened_at.pop()
+        elif token["once"] or token["low"]:
+            copies = max(int(token["low"] or 1), int(token["high"] or 1))
+            total += copies * (operand + 1) - operand
+            operand += total - before
+        elif not token["empty"]:
+            operand = 0
+        if total > MAX_EXPANDED_PARTS:
+            break
+    return total
 
 
 def compile_pattern(pattern: str) -> Any:
@@ -44,10 +99,14 @@ def compile_pattern(pattern: str) -> Any:
         return re2.compile(pattern.encode(), options)
     except re2.error as error:
         reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error.args[0]
-        raise KafkaError(
-            ErrorCode.INVALID_REGULAR_EXPRESSION,
-            f"SubscribedTopicRegex `{pattern[:1000]}` is not a valid regular expression: {reason[:1000]}.",
-        ) from error
+        raise _invalid(pattern, reason) from error
+
+
+def _invalid(pattern: str, reason: str) -> KafkaError:
+    return KafkaError(
+        ErrorCode.INVALID_REGULAR_EXPRESSION,
+        f"SubscribedTopicRegex `{pattern[:1000]}` is not a valid regular expression: {reason[:1000]}.",
+    )
 
 
 def drop_if_unused(group: ConsumerGroup, pattern: str, out: Outbox) -> None:
