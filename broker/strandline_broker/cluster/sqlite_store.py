@@ -78,6 +78,8 @@ _OF_TOPIC: Final = f"SELECT body FROM objects INDEXED BY by_topic WHERE kind=? A
 _OF_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
 
 T = TypeVar("T")
+# ClusterState grows to hundreds of kilobytes and changes with every purge. A watch that misses events lists one object.
+_CLUSTER_STATE_HISTORY: Final = 16
 # Events that a watch reads at once.
 _BATCH: Final = 256
 # Limits on the writes that share one transaction and one fsync. The time limit keeps other processes from waiting long.
@@ -144,7 +146,8 @@ def _switch_to_wal(connection: sqlite3.Connection) -> None:
 class Engine:
     """The store's operations as transactions. Raises the store's errors and `sqlite3.Error`.
 
-    `history` is the number of events kept per kind. Up to a quarter more accumulate before they are trimmed.
+    `history` is the number of events kept per kind, except for ClusterState, which keeps fewer. Up to a quarter more
+    accumulate before they are trimmed.
     """
 
     def __init__(
@@ -336,18 +339,19 @@ class Engine:
         (events,) = execute(
             "UPDATE kinds SET head=?, events=events+1 WHERE kind=? RETURNING events", (version, kind)
         ).fetchone()
-        if events > self._history + self._history // 4:
-            self._trim_history(kind)
+        history = min(self._history, _CLUSTER_STATE_HISTORY) if kind == CLUSTER_STATE else self._history
+        if events > history + history // 4:
+            self._trim_history(kind, history)
         return obj
 
-    def _trim_history(self, kind: str) -> None:
+    def _trim_history(self, kind: str, history: int) -> None:
         execute = self._connection.execute
         (floor,) = execute(
             "SELECT version FROM events WHERE kind=? ORDER BY version DESC LIMIT 1 OFFSET ?",
-            (kind, self._history),
+            (kind, history),
         ).fetchone()
         execute("DELETE FROM events WHERE kind=? AND version<=?", (kind, floor))
-        execute("UPDATE kinds SET floor=?, events=? WHERE kind=?", (floor, self._history, kind))
+        execute("UPDATE kinds SET floor=?, events=? WHERE kind=?", (floor, history, kind))
 
     @contextmanager
     def _transaction(self, mode: str) -> Iterator[None]:

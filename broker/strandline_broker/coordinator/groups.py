@@ -350,6 +350,10 @@ MAX_GROUPS = 100_000
 MAX_OFFSETS = 2_000_000
 MAX_OFFSET_TEXT = 256 << 20
 """Characters of metadata in all committed offsets."""
+_DELETE_IDLE_GROUPS = (
+    "Idle groups count towards the limit, and share groups never expire. `strandline groups` lists them as empty, and "
+    "`strandline groups delete` deletes them."
+)
 
 
 class GroupMemoryLimits:
@@ -457,7 +461,7 @@ class GroupMemoryLimits:
                 "committed_offsets",
                 ErrorCode.INVALID_COMMIT_OFFSET_SIZE,
                 f"{self._groups} groups with {self._offsets} offsets and {self._text} characters of metadata are the limit "
-                "for one broker: delete unused groups",
+                f"for one broker. {_DELETE_IDLE_GROUPS}",
             )
         if is_new:
             members, total = self._members.get(shard, (0, 0))
@@ -471,4 +475,4 @@ class GroupMemoryLimits:
 
 
 def _limit_error(limit: str, message: str) -> KafkaError:
-    return LimitReached(limit, ErrorCode.GROUP_MAX_SIZE_REACHED, f"{message}: delete unused groups")
+    return LimitReached(limit, ErrorCode.GROUP_MAX_SIZE_REACHED, f"{message}. {_DELETE_IDLE_GROUPS}")

@@ -13,10 +13,12 @@ from tests.harness.cluster.store_contract import StoreContract, collect, names, 
 from tests.harness.cluster.support import replace, run, topic_object
 
 from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
     LABEL_TOPIC,
     LEASE,
     SECRET,
     TOPIC,
+    ClusterState,
     Object,
     new_object,
     new_secret,
@@ -321,6 +323,20 @@ def test_data_removed_from_a_secret_is_not_retained(tmp_path: Path) -> None:
                     assert b"b2xk" not in bytes(body)
         with pytest.raises(Gone):
             await anext(store.watch(SECRET, made["metadata"]["resourceVersion"]))
+        await store.close()
+
+    run(scenario())
+
+
+def test_few_versions_of_the_cluster_state_are_kept(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        store = SqliteStore(tmp_path / "cluster.db", durable=False)
+        created = (await store.create(CLUSTER_STATE, ClusterState("demo").to_object()))["metadata"]
+        for number in range(50):
+            operation = {"op": "add", "path": "/spec/groupConfigs", "value": {"g": {"a": str(number)}}}
+            await store.patch_if(CLUSTER_STATE, "demo", uid=created["uid"], tests=(), operations=[operation])
+        with pytest.raises(Gone):
+            await anext(store.watch(CLUSTER_STATE, created["resourceVersion"]))
         await store.close()
 
     run(scenario())

@@ -37,6 +37,7 @@ class Bench:
         try:
             self.room.reserve_member(self.shard, join)
         except KafkaError as refusal:
+            self.message = refusal.message
             return refusal.code
         self._run(self.shard.join_group(object(), join, 0))
         return ErrorCode.NONE
@@ -78,6 +79,8 @@ def test_groups_and_offsets_are_limited(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(groups, "MAX_GROUPS", 1)
     assert bench.commit("b", 0) is ErrorCode.INVALID_COMMIT_OFFSET_SIZE
     assert bench.join("b") is ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert "Idle groups" in bench.message
+    assert "strandline groups delete" in bench.message
     assert bench.commit("a", 2) is ErrorCode.NONE
     monkeypatch.setattr(groups, "MAX_OFFSET_TEXT", 100)
     assert bench.commit("a", 0, metadata="x" * 60) is ErrorCode.NONE
