@@ -169,6 +169,11 @@ upgrade: $(STAMP) ## a rolling upgrade from COMMIT=863d7dfb under load, a rollba
 storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed
 	$(BIN)/python -m tests.crash.rebalance_storm --minutes 10 --consumers 200 --kills 3
 
+MINUTES ?= 30
+.PHONY: ageing
+ageing: $(STAMP) ## MINUTES=30 of short-lived topics, producers and groups; memory, files, objects and the store must level off
+	$(BIN)/python -m tests.crash.ageing --minutes $(MINUTES)
+
 .PHONY: neighbours
 neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s alongside abusive clients
 	$(BIN)/python -m tests.crash.neighbours --seconds 30
