@@ -281,6 +281,17 @@ async def sweep_purged(store: ObjectStore, cluster_id: UUID, purged: Collection[
     return count
 
 
+async def sweep_if_needed(store: ObjectStore, topic: TopicKeys) -> int:
+    """Sweep a purged topic if it has objects besides its final tombstone, and return the number of deleted objects.
+
+    This lists no other topic. Raises Rejected, Unavailable.
+    """
+    async for info in store.list(topic.prefix):
+        if info.key != topic.key(FINAL):
+            return await sweep(store, topic)
+    return 0
+
+
 async def sweep(store: ObjectStore, topic: TopicKeys) -> int:
     """Delete all objects of a purged topic except its final tombstone, and return their number.
 

@@ -11,9 +11,10 @@ topic is deleted or undeleted. If partition 0 of a deleted topic has no leader u
 tombstone is the topic's only tombstone (ADR 12).
 
 `TopicSweeper` removes the topics whose ids `ClusterState` permanently lists as purged. The running broker with the
-lowest id sweeps, but only to save requests, because concurrent sweeps are safe. It sweeps immediately after each purge,
-and then at growing intervals up to the scrub interval, because requests of former brokers may land late. The sweeper
-persists no state, because the bucket's listing shows what remains.
+lowest id sweeps, but only to save requests, because concurrent sweeps are safe. It sweeps a topic immediately after
+its purge, and then at growing intervals, because requests of former brokers may land late. The last sweep comes after a
+whole scrub interval, so old tombstones cost no requests. The sweeper persists no state. A new sweeper does not know the
+names of earlier topics, and runs the same schedule with listings of the whole cluster.
 """
 
 from __future__ import annotations
@@ -23,13 +24,18 @@ import itertools
 import logging
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
 from strandline_broker.cluster.transitions import target_of
 from strandline_tiered.keys import TopicKeys, TopicManifestName
-from strandline_tiered.newest_objects import collect_topic_manifests, sweep_purged, write_topic_manifest
+from strandline_tiered.newest_objects import (
+    collect_topic_manifests,
+    sweep_if_needed,
+    sweep_purged,
+    write_topic_manifest,
+)
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.topic_manifest import TopicManifest, same_definition
 
@@ -49,6 +55,9 @@ SECOND_SWEEP_DELAY_S = 60.0
 """Delay between the first sweep after a purge and the second. It doubles after each sweep."""
 FIRST_SWEEP_RETRY_S = 5.0
 LONGEST_SWEEP_RETRY_S = 600.0
+_MAX_SINGLE_SWEEPS = 100
+"""If more topics are purged at once, one listing of the whole cluster needs fewer requests."""
+_MAX_NAMES = 1000
 
 WRITES_AT_ONCE = 4
 _BATCH_PAUSE_S = 0.05
@@ -244,6 +253,13 @@ def _deleted_at_ms(head: PartitionSet) -> int | None:
     return max(round(since.timestamp() * 1000), 0)
 
 
+class _NextSweep(NamedTuple):
+    """When a sweep is due, and the delay after it. Without a delay, it is the last sweep unless it finds objects."""
+
+    due_at: float
+    delay_s: float | None
+
+
 class TopicSweeper:
     """Sweeps purged topics from the bucket. Call `poll` about once a second. The counters are for metrics."""
 
@@ -266,46 +282,82 @@ class TopicSweeper:
         self._clock = clock
         self._backoff = Backoff(rng, first_s=FIRST_SWEEP_RETRY_S, cap_s=LONGEST_SWEEP_RETRY_S)
         self._purged: tuple[UUID, ...] = ()
-        self._due_at = 0.0
-        self._delay_s = SECOND_SWEEP_DELAY_S
+        """The purged ids for which sweeps were scheduled."""
+        self._names: dict[UUID, str] = {}
+        """The names of deleted topics, which the cluster store no longer has after the purge."""
+        self._schedule: dict[TopicKeys | None, _NextSweep] = {}
+        """The next sweep of each recently purged topic. None stands for a listing of the whole cluster."""
+        self._retry_at = 0.0
         self.sweeps = 0
         self.deleted = 0
         self.failures = 0
+        for part in view.partition_sets():
+            self._note_name(part)
+        view.on_change(lambda change: self._note_name(change.new))
+
+    def _note_name(self, part: object) -> None:
+        if isinstance(part, PartitionSet) and part.deleting:
+            self._names[part.topic_id] = part.topic_name
+            if len(self._names) > _MAX_NAMES:
+                del self._names[next(iter(self._names))]
 
     async def poll(self) -> None:
-        """Sweep if this broker is the sweeper and a sweep is due."""
+        """Run the sweeps that are due, if this broker is the sweeper."""
         state = self._view.state
         purged = state.purged_topic_ids if state is not None else ()
-        if not purged or sweeper_id(self._view.leases, self._view.stale_brokers()) != self._broker_id:
+        if sweeper_id(self._view.leases, self._view.stale_brokers()) != self._broker_id:
             # Reset, so that this broker sweeps immediately if it becomes the sweeper later.
-            self._purged = ()
+            self._purged, self._retry_at = (), 0.0
+            self._schedule.clear()
             return
-        if purged is not self._purged and not self._purged_before(purged):
-            self._due_at, self._delay_s = self._clock.monotonic(), SECOND_SWEEP_DELAY_S
-            self._backoff.reset()
+        if purged is not self._purged:
+            self._schedule_new(purged)
+        now = self._clock.monotonic()
+        due = [topic for topic, sweep in self._schedule.items() if now >= max(sweep.due_at, self._retry_at)]
+        for topic in due:
+            if not await self._sweep(topic):
+                break
+
+    def _schedule_new(self, purged: tuple[UUID, ...]) -> None:
+        """Schedule a sweep of each newly purged topic, or of the whole cluster if that is necessary or cheaper."""
+        known = frozenset(self._purged)
+        names = {topic_id: self._names.pop(topic_id, "") for topic_id in purged if topic_id not in known}
+        first = _NextSweep(self._clock.monotonic(), SECOND_SWEEP_DELAY_S)
+        if len(names) > _MAX_SINGLE_SWEEPS or not all(names.values()):
+            self._schedule[None] = first
+        else:
+            self._schedule |= {TopicKeys(self._cluster_id, name, key): first for key, name in names.items()}
         self._purged = purged
-        if self._clock.monotonic() >= self._due_at:
-            await self._sweep(frozenset(purged))
 
-    def _purged_before(self, purged: tuple[UUID, ...]) -> bool:
-        return frozenset(purged) <= frozenset(self._purged)
-
-    async def _sweep(self, purged: frozenset[UUID]) -> None:
+    async def _sweep(self, topic: TopicKeys | None) -> bool:
+        """Run a sweep, schedule the next one, and return whether it succeeded."""
+        sweep = self._schedule.pop(topic)
+        self._schedule[topic] = (
+            sweep  # it now comes last, so a sweep that keeps failing does not block the others
+        )
         try:
-            count = await sweep_purged(self._store, self._cluster_id, purged)
+            if topic is None:
+                count = await sweep_purged(self._store, self._cluster_id, frozenset(self._purged))
+            else:
+                count = await sweep_if_needed(self._store, topic)
         except ObjectStoreError as error:
             self.failures += 1
             delay_s = self._backoff.next_s()
+            self._retry_at = self._clock.monotonic() + delay_s
             logger.warning("cannot sweep purged topics, retrying in %.0f s: %s", delay_s, error)
+            return False
+        self.sweeps += 1
+        self.deleted += count
+        self._backoff.reset()
+        if count:
+            logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
+        if sweep.delay_s is None and not count:
+            del self._schedule[topic]
+        elif sweep.delay_s is None or sweep.delay_s >= self._interval_s:
+            self._schedule[topic] = _NextSweep(self._clock.monotonic() + self._interval_s, None)
         else:
-            self.sweeps += 1
-            self.deleted += count
-            self._backoff.reset()
-            delay_s = min(self._delay_s, self._interval_s)
-            self._delay_s = 2 * delay_s
-            if count:
-                logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
-        self._due_at = self._clock.monotonic() + delay_s
+            self._schedule[topic] = _NextSweep(self._clock.monotonic() + sweep.delay_s, 2 * sweep.delay_s)
+        return True
 
 
 def sweeper_id(leases: Mapping[int, BrokerLease], stale_brokers: Collection[int]) -> int | None:

@@ -80,6 +80,9 @@ class View(ClusterCache):
     leases: Any = None
     stale_brokers = frozenset
 
+    def on_change(self, listener: Any) -> None:
+        """Report no changes, so the sweepers list the whole cluster unless they started after the deletion."""
+
     def show(self, *sets: PartitionSet) -> None:
         self.replace(PARTITION_SET, [part.to_object() for part in sets])
 

@@ -7,13 +7,14 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest import mock
 from uuid import UUID
 
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import BrokerLease, BrokerPhase, ClusterState
+from strandline_broker.cluster.model import BrokerLease, BrokerPhase, ClusterState, PartitionSet
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicSweeper, sweeper_id
@@ -50,8 +51,13 @@ class World:
         self.bucket = MemoryStore()
         self.store = FaultyStore(self.bucket)
         self.silent: frozenset[int] = frozenset()
+        self.listeners: list[Callable[[Any], None]] = []
         self.view = SimpleNamespace(
-            state=ClusterState("c"), leases={0: lease(0), 1: lease(1)}, stale_brokers=lambda: self.silent
+            state=ClusterState("c"),
+            leases={0: lease(0), 1: lease(1)},
+            stale_brokers=lambda: self.silent,
+            partition_sets=list,
+            on_change=self.listeners.append,
         )
         self.sweeper = self.of_broker(0)
         for topic in (FIRST, SECOND):
@@ -110,13 +116,14 @@ def test_a_purge_is_followed_at_once_and_then_ever_more_rarely() -> None:
             SECOND_SWEEP_DELAY_S * 4,
             SECOND_SWEEP_DELAY_S * 8,
             INTERVAL_S,
-            INTERVAL_S,
         ]
         for number, delay_s in enumerate(at, 3):
             await world.look(delay_s - 1)
             assert world.sweeper.sweeps == number - 1
             await world.look(1)
             assert world.sweeper.sweeps == number
+        await world.look(100 * INTERVAL_S)
+        assert world.sweeper.sweeps == len(at) + 2, "old tombstones need no listing"
         world.purge(FIRST, SECOND)
         await world.look()
         assert world.is_swept(SECOND), "another purge, another beginning"
@@ -126,6 +133,28 @@ def test_a_purge_is_followed_at_once_and_then_ever_more_rarely() -> None:
         world.purge(SECOND)
         await world.look()
         assert world.sweeper.sweeps == len(at) + 4
+
+    scenario(test)
+
+
+def test_a_topic_that_the_sweeper_saw_deleted_is_swept_without_listing_other_topics() -> None:
+    async def test(world: World) -> None:
+        listed, list_objects = [], world.bucket.list
+        part = mock.Mock(PartitionSet, deleting=True, topic_id=FIRST.topic_id, topic_name=FIRST.topic)
+        world.listeners[0](SimpleNamespace(new=part))
+        with mock.patch.object(
+            world.bucket,
+            "list",
+            lambda prefix, **options: listed.append(prefix) or list_objects(prefix, **options),
+        ):
+            world.purge(FIRST)
+            for _ in range(20):  # objects keep landing, so the sweeps continue
+                world.land(FIRST)
+                await world.look(INTERVAL_S)
+                assert world.is_swept(FIRST)
+            for _ in range(3):
+                await world.look(INTERVAL_S)
+        assert (set(listed), world.sweeper.sweeps) == ({FIRST.prefix}, 21)
 
     scenario(test)
 
