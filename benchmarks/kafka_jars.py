@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
-KAFKA_VERSION = "4.2.0"
+KAFKA_VERSION = "4.2.2"
 REPOSITORY = Path(__file__).resolve().parent.parent
 TOOLS = REPOSITORY / "benchmarks" / "kafka" / "pom.xml"
 _LOG4J = REPOSITORY / "benchmarks" / "kafka" / "log4j2.properties"

@@ -20,6 +20,8 @@ class Run:
     commit: str
     command: str
     machine: str
+    kafka_version: str = "4.2.0"
+    """The release in Kafka's columns. Runs that do not name it used the default."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from pathlib import Path
 from benchmarks import earlier, environment, page, results
 from benchmarks.experiment import Experiment, System, Workspace
 from benchmarks.experiments import EXPERIMENTS
-from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
+from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY, KafkaUnavailableError, ensure_jars
 from benchmarks.load import LoadError
 from benchmarks.raw_client import RequestFailedError
 from benchmarks.systems import BrokerFailedError
@@ -57,6 +57,7 @@ def main(arguments: Sequence[str]) -> int:
         commit=options.commit or environment.commit(),
         command=shlex.join(["python", "-m", "benchmarks.run", *arguments]),
         machine=environment.describe(options.dir),
+        kafka_version=KAFKA_VERSION,
     )
     measured, failures = _measure_all(plan, run, options)
     print(f"\n{run.commit} on {run.machine}")

@@ -168,5 +168,6 @@ def effective(configs: Mapping[str, str]) -> dict[str, str]:
 def _check_auto_offset_reset(definition: ConfigKey, text: str) -> None:
     if text not in ("earliest", "latest") and not _BY_DURATION.fullmatch(text):
         raise definition.invalid_value(
-            text, "must be 'earliest', 'latest' or 'by_duration:<PnDTnHnMn.nS>' with a duration above zero"
+            text,
+            "must be 'earliest', 'latest' or 'by_duration:<PnDTnHnMn.nS>' with a duration that is not negative",
         )

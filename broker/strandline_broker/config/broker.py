@@ -659,7 +659,8 @@ class BrokerConfig(TieringConfig):
     )
     group_consumer_migration_policy: str = key(
         "bidirectional",
-        "Directions in which a group with members may change between the classic and the consumer protocol.",
+        "Directions in which a group with members may change between the classic and the consumer protocol. With "
+        "`disabled`, a classic member cannot join a consumer group.",
         kafka="group.consumer.migration.policy",
         choices=("bidirectional", "upgrade", "downgrade", "disabled"),
     )

@@ -10,7 +10,8 @@
   <packaging>pom</packaging>
 
   <properties>
-    <kafka.version>4.2.0</kafka.version>
+    <kafka.version>4.2.2</kafka.version>
+    <connectors.version>4.2.0</connectors.version> <!-- the newest that was tested -->
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
 
@@ -28,12 +29,12 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-file</artifactId>
-      <version>${kafka.version}</version>
+      <version>${connectors.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-mirror</artifactId>
-      <version>${kafka.version}</version>
+      <version>${connectors.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>

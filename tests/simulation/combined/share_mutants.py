@@ -124,7 +124,7 @@ SHARE_MUTANTS: dict[str, CombinedMutant] = {
         ),
         rule="delivered after acknowledgement",
         topics=_TOPICS,
-        seed=4,
+        seed=3,
     ),
     "renewal-ends-the-lock": CombinedMutant(
         "a leader confirms the renewal of a lock, and lets the lock expire",

@@ -364,3 +364,9 @@ def test_a_member_can_leave_a_group_that_is_too_large_to_downgrade():
     coordinator.auto_commit = True
     assert coordinator.beat(new, member_epoch=-1)["error_code"] is NONE
     assert (coordinator.group.group_type, len(coordinator.group.members)) == ("consumer", 3)
+
+
+def test_a_classic_member_cannot_join_a_consumer_group_if_migration_is_disabled():
+    coordinator, _ = stable_group("first", config=GroupConfig(consumer_migration_policy="disabled"))
+    response = coordinator.send(coordinator.join_of(Consumer("", is_classic=True)))
+    assert response["error_code"] is ErrorCode.INCONSISTENT_GROUP_PROTOCOL

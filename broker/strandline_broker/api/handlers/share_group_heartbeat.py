@@ -1,9 +1,8 @@
 """ShareGroupHeartbeat (key 76), version 1 (KIP-932).
 
 Differences from Kafka: the heartbeat interval is short while subscribed partitions are being initialized, so that the
-member receives them sooner. A known member may always rejoin with epoch 0. Partitions that are added to a topic start at
-their first record, whatever `share.auto.offset.reset` is. The assignor balances all topics that have the same subscribers
-together.
+member receives them sooner. Partitions that are added to a topic start at their first record, whatever
+`share.auto.offset.reset` is. The assignor balances all topics that have the same subscribers together.
 """
 
 from __future__ import annotations

@@ -287,7 +287,10 @@ class ShareOperation(Pending):
         return byte_count, awaits_coordinator
 
     def _has_bytes(self, leaders: Collection[SharePartitionLeader], wanted: int) -> bool:
-        """Estimate whether the partitions have `wanted` bytes. As in Kafka, records before the active segment suffice."""
+        """Estimate whether the partitions have `wanted` bytes.
+
+        Records before the active segment suffice, as in Kafka's `DelayedShareFetch.isMinBytesSatisfied`.
+        """
         committed = self._is_committed_only
         for leader in leaders:
             offset, partition = leader.next_offset(committed=committed), leader.partition

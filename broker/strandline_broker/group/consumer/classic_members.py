@@ -39,6 +39,8 @@ def join(
     groups: GroupRegistry, group: ConsumerGroup, request: JoinRequest, rng: random.Random, out: Outbox
 ) -> MutableBody:
     """Handle JoinGroup."""
+    if out.config.consumer_migration_policy == "disabled":  # since Kafka 4.2.2
+        raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     member_id, instance_id = request.member_id or new_member_id(rng), request.group_instance_id
     membership.check_size(group, member_id, out)
     subscription = _check_join(group, request)
