@@ -134,11 +134,12 @@ def _serving(routed: Demo, listener: socket.socket, directory: Path) -> Iterator
 
 
 async def _produce(kube: Kube, topic: str, partitions: int) -> set[int]:
-    """Write to every partition with only what the User's Secret has. Return the ids of the leaders."""
+    """Write to every partition with only what the User's Secret has. Return the brokers that accept the login."""
     for plural, name in (("users", "carrier"), ("topics", topic)):
         wait_for(lambda: is_ready(kube.custom(NAMESPACE, plural, name)), READY_S, name)  # noqa: B023 - called at once
-    data = kube.core.read_namespaced_secret("carrier", NAMESPACE, _request_timeout=15).data
-    secret = {key: base64.b64decode(value).decode() for key, value in data.items()}
+    # The User is older than the certificate, so its Secret gets the CA up to a minute later.
+    wait_for(lambda: "ca.crt" in _user_secret(kube), READY_S, "the CA in the User's Secret", interval_s=1)
+    secret = _user_secret(kube)
     async with AIOKafkaProducer(
         bootstrap_servers=secret["bootstrap.servers"],
         security_protocol="SASL_SSL",
@@ -148,8 +149,15 @@ async def _produce(kube: Kube, topic: str, partitions: int) -> set[int]:
         ssl_context=ssl.create_default_context(cadata=secret["ca.crt"]),
         enable_idempotence=True,
     ) as producer:
-        written = [await producer.send_and_wait(topic, b"a", partition=index) for index in range(partitions)]
-        return {producer.client.cluster.leader_for_partition(record.topic_partition) for record in written}
+        for index in range(partitions):
+            await producer.send_and_wait(topic, b"a", partition=index)
+        brokers = [broker.nodeId for broker in producer.client.cluster.brokers()]
+        return {broker_id for broker_id in brokers if await producer.client.ready(broker_id)}
+
+
+def _user_secret(kube: Kube) -> dict[str, str]:
+    data = kube.core.read_namespaced_secret("carrier", NAMESPACE, _request_timeout=15).data
+    return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
 
 def _common_name(listener: socket.socket, authority: Authority, broker_id: int) -> str:

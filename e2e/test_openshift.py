@@ -17,6 +17,7 @@ from e2e import documented, installation, operators
 from e2e.demo import READY_S, Demo
 from e2e.kube import Kube, is_ready, wait_for
 from e2e.names import SYSTEM
+from strandline_broker.cluster.model import API_VERSION
 
 pytestmark = pytest.mark.e2e
 
@@ -47,7 +48,7 @@ def openshift(kube: Kube) -> Iterator[None]:
     yield
     if not kube.environment.keep:
         installation.clean_up(kube, SYSTEM, NAMESPACE)
-        kube.with_objects(objects, "delete")
+        kube.with_objects(objects, "delete", "--ignore-not-found")
 
 
 def _prepared_volume(kube: Kube, broker_id: int) -> dict[str, Any]:
@@ -74,6 +75,20 @@ def _in_broker(kube: Kube, broker_id: int, script: str) -> str:
     return kube.kubectl(
         "exec", "--namespace", NAMESPACE, f"demo-broker-{broker_id}", "--", "sh", "-c", script
     )
+
+
+def _check_that_deletion_removes_credentials(kube: Kube) -> None:
+    """OpenShift does not let the operator make a Cluster the owner of an existing Secret."""
+    listener = {"name": "USERS", "port": 9092, "authentication": {"type": "scram-sha-512"}}
+    spec = {"replicas": 1, "deletionPolicy": "Delete", "listeners": [listener]}
+    cluster = {"apiVersion": API_VERSION, "kind": "Cluster", "metadata": {"name": "brief"}, "spec": spec}
+    secret = ("secret", "brief-scram-credentials", "--namespace", NAMESPACE)
+    kube.with_objects([cluster], "apply", "--namespace", NAMESPACE)
+    wait_for(lambda: kube.kubectl("get", *secret, "--ignore-not-found"), READY_S, "the credentials Secret")
+    kube.kubectl("patch", *secret, "--patch", '{"stringData": {"alice": "keys"}}')
+    kube.with_objects([cluster], "delete", "--namespace", NAMESPACE, "--wait")
+    data = ("--ignore-not-found", "--output=jsonpath={.data}")
+    wait_for(lambda: "alice" not in kube.kubectl("get", *secret, *data), READY_S, "the credentials to go")
 
 
 def test_the_documented_install_and_uninstall_work_and_spare_other_kinds(openshift: None, kube: Kube) -> None:
@@ -109,6 +124,8 @@ def test_the_documented_install_and_uninstall_work_and_spare_other_kinds(openshi
     assert _in_broker(kube, 1, "strandline consume hello").strip() == "a record"
     log = [line for pod in operators.active_and_standby(kube) for line in operators.log(kube, pod)]
     assert not [line for line in log if " ERROR " in line or "forbidden" in line]
+
+    _check_that_deletion_removes_credentials(kube)
 
     documented.run(kube.environment, "uninstall")
     assert kube.kubectl("get", OTHER_KINDS, "--namespace", NAMESPACE, "--output=name").split() == expected
