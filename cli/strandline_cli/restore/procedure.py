@@ -66,6 +66,18 @@ class Restore:
     async def prepare(self) -> None:
         """Check everything that can be checked before the copy."""
         self.check_target(self._target)
+        clusters, identity = (
+            await read_clusters(self.copy.bucket),
+            (self._target.namespace, self._target.name),
+        )
+        # A restore deletes the objects under its prefix that it has not planned.
+        if any(found.cluster_id == self.copy.target_id and found.is_complete for found in clusters):
+            raise StalledError(
+                "NotEmpty",
+                f"the cluster has run, and the bucket has its data under the id {self.copy.target_id}",
+                "Restore into a Cluster of another name, with spec.bootstrap.clusterId",
+            )
+        self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
         await self.copy.prepare()
         self.planned_objects()
         self._contents()
@@ -118,13 +130,8 @@ class Restore:
 
     async def copy_objects(self) -> None:
         """Record the lineage, so that the unfinished copy is never restored, and copy."""
-        target, copy = self._target, self.copy
-        others = [found for found in await read_clusters(copy.bucket) if found.cluster_id != copy.target_id]
-        self._supersedes = superseded_by_restore(
-            others, (target.namespace, target.name), self._source.cluster_id
-        )
-        await register_restore(copy.bucket, self._record(), copy.attempt)
-        await copy.run()
+        await register_restore(self.copy.bucket, self._record(), self.copy.attempt)
+        await self.copy.run()
 
     def _record(self) -> ClusterRecord:
         target, started_at_ms = self._target, self.copy.started_at_ms

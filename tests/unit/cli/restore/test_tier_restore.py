@@ -17,6 +17,7 @@ from tests.harness.tiered.bucket_support import (
     OFFSETS,
     OLD,
     ORDERS,
+    put_partition,
 )
 
 from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for
@@ -233,6 +234,19 @@ def test_another_source_or_the_cluster_itself_is_rejected(bucket: Path, tmp_path
     refused(bucket, tmp_path / "c", f"cluster {never} is not in the bucket", source=never)
     refused(bucket, tmp_path / "c", str(OLD), source=never)
     assert restore(bucket, tmp_path / "c").exit_code == 0
+
+
+def test_the_data_of_a_cluster_that_kept_only_its_state_is_not_replaced(bucket: Path, data_dir: Path) -> None:
+    keys = ORDERS._replace(cluster_id=UUID(int=77))
+    asyncio.run(put_partition(DirectoryStore(bucket), keys.partition(0), (0, 5), claims=(1,)))
+    create(
+        data_dir,
+        CLUSTER_STATE,
+        ClusterState(cluster=CLUSTER_NAME, cluster_id=str(keys.cluster_id)).to_object(),
+    )
+    before = sorted(bucket.rglob("*"))
+    refused(bucket, data_dir, "the bucket has its data")
+    assert sorted(bucket.rglob("*")) == before
 
 
 def test_volumes_and_running_clusters_are_rejected(bucket: Path, tmp_path: Path) -> None:
