@@ -44,7 +44,11 @@ def _operator_rows() -> Iterator[tuple[str, ...]]:
     operator = OperatorMetrics()
     operator.add_cluster("namespace", "name")  # Labels are visible only on existing series.
     tenant = {"namespace": "tenant", "usage": {"topics": 0}, "limits": {"topics": 0}}
-    controller: Any = SimpleNamespace(view=SimpleNamespace(cluster=None), live=dict, tenant_statuses=[tenant])
+    cluster = SimpleNamespace(
+        replicas=0, meta=SimpleNamespace(namespace="", name=""), status={"conditions": [{}]}
+    )
+    view = SimpleNamespace(cluster=cluster, rebalances=tuple)
+    controller: Any = SimpleNamespace(view=view, live=dict, topic_objects=tuple, tenant_statuses=[tenant])
     operator.track_brokers("namespace", "name", controller)
     for family in operator.registry.collect():
         if family.name.startswith("strandline_"):

@@ -239,3 +239,17 @@ def test_a_restored_cluster_of_the_same_name_supersedes_this_one(tmp_path, name,
             assert await demo.condition(CLUSTER) == ("True", reason)
 
     run(scenario())
+
+
+def test_a_cluster_is_not_ready_until_its_bootstrap_address_leads_to_a_broker(tmp_path):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            for has_ready_pod, expected in (
+                (False, ("False", "WaitingForBrokers")),
+                (True, ("True", "Ready")),
+            ):
+                demo.made.controller.report_platform("demo:9092", (), bootstrap_ready=has_ready_pod)
+                await asyncio.sleep(1)
+                assert await demo.condition(CLUSTER) == expected
+
+    run(scenario())

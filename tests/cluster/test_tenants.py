@@ -13,6 +13,7 @@ from tests.harness.in_process import eventually, now, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 from tests.harness.share_client import Ack, ShareMember, acquired, alter_offsets
 from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
+from tests.simulation.store import MemoryStore as StoreClient
 
 from strandline_broker.api.topics import find_topic, new_topic_object
 from strandline_broker.cluster import cluster_settings
@@ -32,6 +33,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import AclRule, Operation, ResourceType
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.outsiders import reject_outsiders
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 SHOP, BILLING = account("shop"), account("billing")
@@ -137,6 +139,25 @@ async def test_tenants_are_isolated_until_one_shares_a_topic(site):
     metrics.track_brokers(HOME, "test", site.controller)
     labels = {"cluster_namespace": HOME, "cluster_name": "test", "tenant": "shop", "resource": "topics"}
     assert metrics.registry.get_sample_value("strandline_operator_tenant_usage", labels) == 1
+    conditions = next(family for family in metrics.registry.collect() if family.name.endswith("_condition"))
+    ready = [row.labels for row in conditions.samples if row.labels["type"] == "Ready"]
+    assert ("Cluster", HOME, "True") in [
+        (row["kind"], row["object_namespace"], row["status"]) for row in ready
+    ]
+
+
+@with_tenants(BY_LABEL)
+async def test_a_selected_namespace_waits_for_its_grant_instead_of_being_stalled(site):
+    cluster = site.controller.view.cluster
+    for namespace, labels, stalled in (("shop", {"kafka": "yes"}, "False"), ("other", {}, "True")):
+        site.user(namespace)
+        store = StoreClient(site.server(namespace))
+        # A restore records no grants until its brokers have started.
+        await reject_outsiders(store, namespace, (HOME, "test"), cluster, None, 0, labels)
+        await store.close()
+        conditions = {row["type"]: row for row in site.get(USER, namespace, "app")["status"]["conditions"]}
+        assert conditions["Stalled"]["status"] == stalled
+        assert ("allowedNamespaces" in conditions["Ready"]["message"]) is (namespace == "other")
 
 
 @with_tenants("shop", "billing")

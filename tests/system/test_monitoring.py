@@ -97,9 +97,10 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
                     text = await response.text()
             finally:
                 await server.stop()
-    operator = OperatorMetrics()
-    operator.add_cluster("shop", "demo")
-    text += generate_latest(operator.registry).decode()
+            operator = OperatorMetrics()
+            operator.add_cluster("shop", "demo")
+            operator.track_brokers("shop", "demo", made.controller)
+            text += generate_latest(operator.registry).decode()
     labels: dict[str, set[str]] = defaultdict(set, up=set())
     for family in text_string_to_metric_families(text):
         for sample in family.samples:

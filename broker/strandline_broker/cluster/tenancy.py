@@ -193,12 +193,12 @@ def resolve(
     return Tenancy(kept, granted, rejected, obstacle)
 
 
-def is_named(cluster: Cluster, namespace: str) -> bool:
-    """Return whether an entry of `spec.tenants` names a namespace."""
-    entries = cluster.spec.get("tenants")
-    return isinstance(entries, list) and any(
-        isinstance(e, dict) and e.get("namespace") == namespace for e in entries
-    )
+def is_requested(cluster: Cluster, namespace: str, labels: Labels | None) -> bool:
+    """Return whether an entry of `spec.tenants` names or selects a namespace. `labels` is None if they are unknown."""
+    try:
+        return namespace in _requests(cluster, {}, {namespace: labels} if labels is not None else {})
+    except MALFORMED:
+        return False
 
 
 def obstacle_of(cluster: Cluster, format_version: int = FORMAT_5) -> str:

@@ -2,8 +2,11 @@
 groups:
   - name: strandline
     rules:
+      # A restore runs before the brokers start. One that cannot continue has another reason.
       - alert: StrandlineAllBrokersDown
-        expr: strandline_operator_live_brokers == 0 and strandline_operator_desired_brokers > 0
+        expr: >-
+          (strandline_operator_live_brokers == 0 and strandline_operator_desired_brokers > 0)
+          unless on (cluster_namespace, cluster_name) strandline_operator_condition{kind="Cluster", type="Ready", reason="Restoring"}
         for: 2m
         labels:
           severity: critical
@@ -53,6 +56,106 @@ groups:
           summary: "The operator is slow for Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }}"
           description: "One in ten passes of its {{ $labels.loop }} loop takes over {{ $value | humanizeDuration }}."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-operator-is-down-or-fails
+      - alert: StrandlineResourceStalled
+        expr: max by (kind, object_namespace, name, reason) (strandline_operator_condition{type="Stalled", status="True"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.kind }} {{ $labels.object_namespace }}/{{ $labels.name }} is stalled: {{ $labels.reason }}"
+          description: "The operator cannot apply it until a user acts. Its condition Stalled has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-resource-is-stalled
+      - alert: StrandlineBrokersNotReporting
+        expr: strandline_operator_condition{kind="Cluster", type="Ready", reason="BrokersNotReporting"} > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The state of Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} is unknown"
+          description: "The operator cannot poll a running broker, so the conditions may miss its problems."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokersnotreporting
+      - alert: StrandlinePartitionsFailing
+        expr: sum by (namespace, topic, reason) (strandline_problems{reason=~"PartitionUnavailable|RequestsFailing"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Partitions of {{ $labels.topic }} cannot accept or serve records: {{ $labels.reason }}"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#requestsfailing
+      - alert: StrandlineDiskStalled
+        expr: sum by (namespace, instance) (strandline_problems{reason="DiskStalled"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of broker {{ $labels.instance }} does not respond"
+          description: "Other brokers lead its partitions if they have replicas in sync. Check the volume and its node."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#diskstalled
+      - alert: StrandlineDamageNotRepaired
+        expr: sum by (namespace, topic, reason) (strandline_problems{reason=~"ReplicaDamaged|ObjectDamaged"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A copy of {{ $labels.topic }} has been damaged for 10 minutes: {{ $labels.reason }}"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#replicadamaged
+      # Fires for an hour after a loss. Unlike increase(), it also sees a loss before the first scrape.
+      - alert: StrandlineRecordsUnrecoverable
+        expr: strandline_losses_total > 0 unless strandline_losses_total == strandline_losses_total offset 1h
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Broker {{ $labels.instance }} found damaged records that have no good copy"
+          description: "The damage is in the {{ $labels.tier }}. status.lost of the Topic names the records."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#recordslost
+      - alert: StrandlineCleanerStopped
+        expr: sum by (namespace, instance) (strandline_problems{reason="CleanerStopped"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Broker {{ $labels.instance }} does not compact some logs"
+          description: "These logs keep growing. status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#cleanerstopped
+      - alert: StrandlineBucketUnusable
+        expr: strandline_tier_bucket_usable == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot use the bucket"
+          description: "New records are only on the volumes, and older ones cannot be read. The condition TieringReachable has the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#tieringreachable-is-false
+      - alert: StrandlineBucketOperationFailing
+        expr: sum by (namespace, reason) (strandline_problems{reason=~"UploadsFailing|BucketOperationFailing"}) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An operation on the bucket keeps failing: {{ $labels.reason }}"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#bucketoperationfailing
+      - alert: StrandlineSharePartitionBlocked
+        expr: sum by (namespace, topic) (strandline_problems{reason="SharePartitionBlocked"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A share group waits for records of {{ $labels.topic }} that cannot be read"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#sharepartitionblocked
+      - alert: StrandlineClusterSuperseded
+        expr: sum by (namespace, instance) (strandline_problems{reason="Superseded"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A restored cluster has superseded the cluster of broker {{ $labels.instance }}"
+          description: "Both clusters accept writes, and neither has the other's records. Send all clients to one, and delete the other."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#superseded
       - alert: StrandlinePartitionsOffline
         expr: sum by (namespace, topic) (strandline_topic_offline_partitions) > 0
         for: 1m

@@ -85,5 +85,11 @@ async def keep_rejecting_outsiders(store: SqliteStore, view: ClusterView) -> Non
             if store.has_namespace(name):
                 reference, now_ms = (DEFAULT_NAMESPACE, view.cluster_name), time.time_ns() // 1_000_000
                 await reject_outsiders(
-                    store.in_namespace(name), name, reference, view.cluster, view.state, now_ms
+                    store.in_namespace(name),
+                    name,
+                    reference,
+                    view.cluster,
+                    view.state,
+                    now_ms,
+                    obj["metadata"].get("labels") or {},
                 )

@@ -39,6 +39,7 @@ class Environment(NamedTuple):
     dismiss: Callable[[str], None] = lambda _: None
     observed: Observation | None = None
     on_pass: Callable[[float, bool], None] = lambda _duration_s, _failed: None
+    on_users: Callable[[UserController], None] = lambda _: None
 
 
 def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks]:
@@ -54,6 +55,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         open_store=env.open_store,
         dismiss=env.dismiss,
     )
+    env.on_users(users)
     controller = Controller(
         store,
         cluster,

@@ -10,13 +10,15 @@ import contextlib
 
 from strandline_broker.cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound
-from strandline_broker.cluster.tenancy import is_named, obstacle_of, recorded_tenants
+from strandline_broker.cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.status import status_patch, topic_status
 from strandline_operator.controller.topics import release_only
 from strandline_operator.controller.users import write_status
 from strandline_operator.controller.world import World
 from strandline_operator.controller.writer import write
+
+_USER_FIELDS = "spec.tenants (spec.allowedNamespaces would let this namespace grant itself every permission)"
 
 
 async def reject_outsiders(
@@ -26,16 +28,17 @@ async def reject_outsiders(
     cluster: Cluster | None,
     state: ClusterState | None,
     now_ms: int,
+    labels: Labels | None = None,
 ) -> bool:
     """Reject the objects in `store` that the Cluster `reference` (namespace and name) does not accept.
 
-    Return False if an object changed concurrently. Raises StoreError.
+    `labels` are those of the namespace, if known. Return False if an object changed concurrently. Raises StoreError.
     """
     is_running = cluster is not None and cluster.meta.deletion_timestamp is None
     tenant = recorded_tenants(state).get(namespace) if is_running else None
 
     def problem(kind: str, fields: str) -> Problem:
-        if is_running and cluster is not None and tenant is None and is_named(cluster, namespace):
+        if is_running and cluster is not None and tenant is None and is_requested(cluster, namespace, labels):
             if obstacle := obstacle_of(cluster):
                 return Problem(Reason.TENANCY_SUSPENDED, obstacle, stalled=True)
             message = (
@@ -50,9 +53,7 @@ async def reject_outsiders(
         return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
 
     if not (tenant and tenant.prefix) and (cluster is None or namespace not in cluster.allowed_namespaces):
-        await report_to_users(
-            store, namespace, reference, problem(USER, "spec.tenants or spec.allowedNamespaces"), now_ms
-        )
+        await report_to_users(store, namespace, reference, problem(USER, _USER_FIELDS), now_ms)
     if tenant is not None:
         return True
     return await _reject_topics(store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms)

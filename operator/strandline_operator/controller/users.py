@@ -107,6 +107,12 @@ class UserController:
         self._wake.set()
         self._queue.add(Key(USER, "", self._cluster))
 
+    def objects(self) -> list[User]:
+        """Return the Cluster's Users in all watched namespaces."""
+        home = self.view.cluster.meta.namespace if self.view.cluster is not None else ""
+        views = (self.view, *(other.view for other in self._others.values()))
+        return [user for view in views for user in view.users() if not home or user.cluster_namespace == home]
+
     def confine(self, confinements: Mapping[str, Confinement]) -> None:
         """Set the tenants whose Users belong to the Cluster, by namespace."""
         if confinements != self._confinements:

@@ -71,6 +71,7 @@ class Application:
             self._client, partial(KubernetesStore, self._standby_api), settings.namespace, time.monotonic
         )
         self.metrics = OperatorMetrics()
+        self.metrics.track_orphans(self.orphans.rejected)
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -262,6 +263,7 @@ class ClusterOperation:
             dismiss=lambda namespace: self._enqueue_orphans(namespace, self._namespace, self._name),
             observed=observed,
             on_pass=partial(record_pass, CONTROLLER_LOOP),
+            on_users=partial(self._metrics.track_users, self._namespace, self._name),
         )
         controller, tasks = build_controllers(self._name, environment)
         self._metrics.track_brokers(self._namespace, self._name, controller)

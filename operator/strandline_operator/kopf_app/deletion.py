@@ -26,6 +26,7 @@ from strandline_broker.cluster.model import (
     LABEL_CLUSTER,
     LEASE,
     MALFORMED,
+    NAMESPACE,
     PARTITION_SET,
     ClusterState,
     Object,
@@ -64,8 +65,17 @@ async def delete_cluster(
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
         if has_bucket:
             events.post(namespace, await flush_before_deletion(store, name), uid)
+        if await _is_namespace_deleted(client, namespace):
+            message = (
+                "the namespace is being deleted, and with it the PersistentVolumeClaims and the cluster's state, "
+                "regardless of deletionPolicy Retain"
+            )
+            message += "; the bucket stays, and spec.bootstrap restores from it" if has_bucket else ""
+            events.post(namespace, Notice(CLUSTER, name, "NamespaceDeleted", message, warning=True), uid)
+            return
         message = (
-            "volumes, partitions and their records stay (deletionPolicy Retain); apply a Cluster of this name again to "
+            "volumes, partitions and their records stay while the namespace exists (deletionPolicy Retain); apply a "
+            "Cluster of this name again to "
             "adopt them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
             "labelled "
             f"{LABEL_CLUSTER}={name} to purge them"
@@ -90,6 +100,15 @@ async def delete_cluster(
     else:
         message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+
+
+async def _is_namespace_deleted(client: KubernetesClient, namespace: str) -> bool:
+    """Whether the namespace is known to be terminating. An operator for one namespace may lack the permission to know."""
+    with contextlib.suppress(ApiRejection, StoreError, TimeoutError):
+        async with asyncio.timeout(_READ_TIMEOUT_S):
+            found, _ = await client.list(NAMESPACE, None, fields={"metadata.name": namespace})
+            return any(obj["metadata"].get("deletionTimestamp") for obj in found)
+    return False
 
 
 async def _is_restoring(store: ClusterStore, name: str) -> bool:

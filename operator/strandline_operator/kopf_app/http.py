@@ -5,12 +5,25 @@ Kopf's own endpoint opens only after the startup handlers have returned, which t
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from urllib.parse import urlsplit
 
 from aiohttp import web
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, Metric, generate_latest
+from prometheus_client.registry import Collector
+
+
+class _Snapshot(Collector):
+    """A registry's values at one moment. A thread formats them, because thousands of Topics would delay an election."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self._families = list(registry.collect())
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the copied values."""
+        return self._families
 
 
 @contextlib.asynccontextmanager
@@ -24,9 +37,8 @@ async def serve(
         if request.path == (url.path or "/"):
             response = web.json_response({})
         elif request.path == "/metrics":
-            response = web.Response(
-                body=generate_latest(registry), headers={"Content-Type": CONTENT_TYPE_LATEST}
-            )
+            body = await asyncio.to_thread(generate_latest, _Snapshot(registry))
+            response = web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
         elif request.path != "/readyz":
             response = web.Response(status=404, text="not found\n")
         elif is_ready():

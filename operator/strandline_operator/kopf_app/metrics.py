@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from strandline_broker.cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
 from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.users import UserController
 
 # Prometheus reserves `namespace` for the scraped pod, and `cluster` usually names the Kubernetes cluster.
 _CLUSTER_LABELS: Final = ("cluster_namespace", "cluster_name")
@@ -46,6 +48,54 @@ class _TenantCollector(Collector):
             yield family
 
 
+class Observed(NamedTuple):
+    """An object with a status."""
+
+    kind: str
+    meta: ObjectMeta
+    status: Mapping[str, Any]
+
+
+ObservedByCluster = Iterable[tuple[tuple[str, str], Iterable[Observed]]]
+"""The objects that refer to each Cluster, by its namespace and name."""
+
+
+class _ConditionCollector(Collector):
+    """Reads the conditions of all objects from the controllers' caches at every scrape."""
+
+    def __init__(self, controllers: Mapping[tuple[str, str], Controller]) -> None:
+        self._controllers = controllers
+        self.users: dict[tuple[str, str], UserController] = {}
+        self.orphans: Callable[[], ObservedByCluster] = tuple
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        """Yield one family. It has no series for the statuses that a condition does not have."""
+        family = GaugeMetricFamily(
+            "strandline_operator_condition",
+            "1 for each condition of each Cluster, Topic, User and Rebalance, with its current status and reason.",
+            labels=(*_CLUSTER_LABELS, "kind", "object_namespace", "name", "type", "status", "reason"),
+        )
+        managed = ((cluster, self._objects_of(cluster)) for cluster in self._controllers)
+        seen = set()
+        for cluster, objects in (*managed, *self.orphans()):
+            for kind, meta, status in objects:
+                identity = (kind, meta.namespace or cluster[0], meta.name)
+                # An orphan that a controller has just adopted is in both lists.
+                for condition in status.get("conditions") or () if identity not in seen else ():
+                    values = (str(condition.get(key, "")) for key in ("type", "status", "reason"))
+                    family.add_metric((*cluster, *identity, *values), 1)
+                seen.add(identity)
+        yield family
+
+    def _objects_of(self, cluster: tuple[str, str]) -> Iterator[Observed]:
+        controller, users = self._controllers[cluster], self.users.get(cluster)
+        if (own := controller.view.cluster) is not None:
+            yield Observed(CLUSTER, own.meta, own.status)
+        yield from (Observed(TOPIC, topic.meta, topic.status) for topic in controller.topic_objects())
+        yield from (Observed(REBALANCE, plan.meta, plan.status) for plan in controller.view.rebalances())
+        yield from (Observed(USER, user.meta, user.status) for user in (users.objects() if users else ()))
+
+
 class OperatorMetrics:
     """The metrics of one process. Only the active operator has series for Clusters."""
 
@@ -54,6 +104,8 @@ class OperatorMetrics:
         ProcessCollector(registry=registry)
         self._tenants = _TenantCollector()
         registry.register(self._tenants)
+        self._conditions = _ConditionCollector(self._tenants.controllers)
+        registry.register(self._conditions)
         self.leader = Gauge(
             "strandline_operator_leader", "1 in the active operator, 0 in a standby.", registry=registry
         )
@@ -89,13 +141,21 @@ class OperatorMetrics:
         self._errors.labels(namespace, name, loop).inc(int(failed))
 
     def track_brokers(self, namespace: str, name: str, controller: Controller) -> None:
-        """Read the Cluster's numbers of brokers and its tenants from this controller at every scrape."""
+        """Read the Cluster's numbers of brokers, its tenants and its conditions from this controller at every scrape."""
         self._tenants.controllers[namespace, name] = controller
         view = controller.view
         self._desired_brokers.labels(namespace, name).set_function(
             lambda: view.cluster.replicas if view.cluster is not None else 0
         )
         self._live_brokers.labels(namespace, name).set_function(lambda: len(controller.live()))
+
+    def track_users(self, namespace: str, name: str, users: UserController) -> None:
+        """Read the conditions of the Cluster's Users from this controller at every scrape."""
+        self._conditions.users[namespace, name] = users
+
+    def track_orphans(self, read: Callable[[], ObservedByCluster]) -> None:
+        """Read the conditions of the objects that no Cluster's controller watches at every scrape."""
+        self._conditions.orphans = read
 
     def add_cluster(self, namespace: str, name: str) -> None:
         """Create a Cluster's series with the value 0, so that rate() counts their first increase."""
@@ -105,6 +165,7 @@ class OperatorMetrics:
     def remove_cluster(self, namespace: str, name: str) -> None:
         """Remove a Cluster's series, so that a deleted Cluster raises no alert."""
         self._tenants.controllers.pop((namespace, name), None)
+        self._conditions.users.pop((namespace, name), None)
         for metric, labels in self._series(namespace, name):
             metric.remove(*labels)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from tests.simulation.combined import status
 from tests.simulation.combined.compaction import COMPACTED, compacted_config
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG
 from tests.simulation.combined.mode import fixed_schedule
@@ -11,6 +12,7 @@ from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Schedule, Step, TopicPlan
 
+from strandline_broker.api.outcomes import OutcomeWatch
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.log.append_times import AppendTimes, Mark
@@ -179,6 +181,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         (step(1.0, "start-members"), step(20.0, "pause-member", member=0, lasts=1.0)),
         rule="two owners",
         topics=(TopicPlan(COMPACTED, 6, compacted_config()),),
+    ),
+    "outcomes-ignored": CombinedMutant(
+        "a broker reports only the problems that a component has detected",
+        lambda: [(OutcomeWatch, "check", lambda *args: None)],
+        (step(1.0, "long-outage", how="unexplained"),),
+        rule=status.RULE,
+        topics=(QUIET_TOPIC,),
     ),
     "upload-age-reset-by-restart": CombinedMutant(
         "the age of a segment begins at zero when a broker opens it",

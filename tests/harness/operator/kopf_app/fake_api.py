@@ -180,7 +180,7 @@ def _is_collection(path: str) -> bool:
 def _matches(obj: Object, query: Mapping[str, str]) -> bool:
     labels = obj["metadata"].get("labels") or {}
     fields = {f"involvedObject.{key}": text for key, text in (obj.get("involvedObject") or {}).items()}
-    fields["type"] = str(obj.get("type"))
+    fields |= {"type": str(obj.get("type")), "metadata.name": obj["metadata"].get("name", "")}
     return all(
         known.get(k) == v
         for known, selector in ((labels, "labelSelector"), (fields, "fieldSelector"))

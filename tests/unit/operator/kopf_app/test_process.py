@@ -154,6 +154,14 @@ def test_retain_leaves_everything() -> None:
     assert remaining(api) == before
 
 
+def test_retain_promises_no_volumes_when_the_namespace_is_deleted() -> None:
+    api = FakeApi()
+    cluster = virtual_run.run(cluster_with_parts(api, "Retain"))
+    namespace = {"metadata": {"name": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"}}
+    virtual_run.run(api.put("/api/v1/namespaces/shop", namespace))
+    assert delete(api, cluster) == ["NamespaceDeleted"]
+
+
 @pytest.mark.parametrize(
     ("policy", "reasons"),
     [("Retain", ["FlushIncomplete", "Retained"]), ("Delete", ["DeletionNotMarked", "Erased"])],
@@ -284,8 +292,11 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
             assert ready["reason"] == "NamespaceNotAllowed"
             assert ready["message"] == (
                 f"no Cluster shop/{cluster} accepts Users from this namespace; check spec.clusterRef, or add apps to "
-                "the Cluster's spec.tenants or spec.allowedNamespaces"
+                "the Cluster's spec.tenants (spec.allowedNamespaces would let this namespace grant itself every permission)"
             )
+        await asyncio.sleep(0.1)
+        rejected = {cluster: [obj.meta.name for obj in objects] for cluster, objects in orphans.rejected()}
+        assert rejected == {("shop", "demo"): ["alice"], ("shop", "gone"): ["carol"]}
         task.cancel()
         await store.close()
 

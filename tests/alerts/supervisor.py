@@ -1,0 +1,55 @@
+"""`strandline dev` with the operator's metrics: `python -m tests.alerts.supervisor PORT COPY_DELAY_S dev ...`.
+
+`dev` runs the operator's controllers but serves no metrics, so this attaches the operator's registry and HTTP server to
+them. `COPY_DELAY_S` delays the first copy of a restore, as a large bucket would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from functools import partial
+
+from strandline_cli.dev import session
+from strandline_cli.main import main
+from strandline_operator.controller.manager import build_controllers
+from strandline_operator.kopf_app import http
+from strandline_operator.kopf_app.metrics import CONTROLLER_LOOP, OperatorMetrics
+from strandline_tiered.directory_store import DirectoryStore
+
+NAMESPACE = "default"
+
+
+def build_with_metrics(port, cluster, environment):
+    metrics = OperatorMetrics()
+    metrics.leader.set(1)
+    metrics.add_cluster(NAMESPACE, cluster)
+    environment = environment._replace(
+        on_pass=partial(metrics.record_pass, NAMESPACE, cluster, CONTROLLER_LOOP),
+        on_users=partial(metrics.track_users, NAMESPACE, cluster),
+    )
+    controller, tasks = build_controllers(cluster, environment)
+    metrics.track_brokers(NAMESPACE, cluster, controller)
+
+    async def serve():
+        async with http.serve(f"http://127.0.0.1:{port}/healthz", metrics.registry, lambda: True):
+            await asyncio.Event().wait()
+
+    return controller, {**tasks, "metrics": serve}
+
+
+def delay_first_copy(delay_s):
+    copy = DirectoryStore.copy
+
+    async def delayed(*arguments):
+        DirectoryStore.copy = copy
+        await asyncio.sleep(delay_s)
+        await copy(*arguments)
+
+    DirectoryStore.copy = delayed
+
+
+if __name__ == "__main__":
+    session.build_controllers = partial(build_with_metrics, int(sys.argv.pop(1)))
+    delay_first_copy(float(sys.argv.pop(1)))
+    main()
