@@ -217,7 +217,8 @@ class GroupLags:
     def _end(self, topic: str, index: int) -> int:
         """Return a partition's high watermark, -1 while it is not known."""
         partition = self._broker.replicas.find(topic, index)
-        if partition is not None and not partition.log.failed:
+        # The high watermark that a follower last heard is outdated if the partition has no leader.
+        if partition is not None and not partition.log.failed and partition.leader_id >= 0:
             end = partition.high_watermark if partition.is_leader else partition.leader_high_watermark
             if end >= 0:
                 return end

@@ -862,21 +862,21 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
         "strandline_tier_remote_bytes",
         _GAUGE,
         "Bytes of log in the bucket.",
-        lambda tier: tier.remote_bytes,
+        lambda tier: None if tier.not_loaded else tier.remote_bytes,
         "topic",
     ),
     _Row(
         "strandline_tier_object_bytes",
         _GAUGE,
         "Size of the topic's objects in the bucket, including indexes.",
-        lambda tier: tier.object_bytes,
+        lambda tier: None if tier.not_loaded else tier.object_bytes,
         "topic",
     ),
     _Row(
         "strandline_tier_unprotected_bytes",
         _GAUGE,
         "Bytes of log that are not in the bucket yet.",
-        lambda tier: tier.unprotected_bytes,
+        lambda tier: None if tier.not_loaded else tier.unprotected_bytes,
         "topic",
     ),
     _Row(
@@ -889,7 +889,7 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_not_loaded_partitions",
         _GAUGE,
-        "Leader partitions whose manifest has not been loaded yet.",
+        "Leader partitions whose manifest is not loaded yet. Until it is, the topic's sizes in the bucket are omitted.",
         lambda tier: tier.not_loaded,
         "topic",
     ),
@@ -1172,4 +1172,5 @@ class _SnapshotCollector(Collector):
 
 def _by_topic(rows: Iterable[_Row[_Source]], topics: Mapping[str, _Source]) -> Iterator[_Reading]:
     for row in rows:
-        yield row, {topic: row.read(totals) for topic, totals in topics.items()}
+        values = ((topic, row.read(totals)) for topic, totals in topics.items())
+        yield row, {topic: value for topic, value in values if value is not None}

@@ -5,8 +5,8 @@ The broker that receives the request knows the cluster's objects, and queries th
     page ──/v1/overview──▶ broker ──/v1/share──▶ every other broker
 
 A *share* holds a broker's replica sizes and rates, its disk usage and the lags of the groups that it coordinates. A
-broker that does not respond in time is flagged in the overview and omitted from the totals. The overview is built on
-demand and cached for at least a second, regardless of how many pages are open.
+broker that does not respond in time is flagged in the overview, and the totals that depend on it are null. The overview is
+built on demand and cached for at least a second, regardless of how many pages are open.
 
 Brokers do not watch Topics or Rebalances, so their conditions and plans are listed every `CONDITIONS_S`, or less often
 if listing is slow. `/v1/topics/NAME` serves the details of one topic, with the offsets that its leaders report at
@@ -177,6 +177,8 @@ class Share:
     topics: dict[str, TopicShare] = field(default_factory=dict)
     lags: list[GroupLag] = field(default_factory=list)
     lags_left_out: int = 0
+    not_loaded: frozenset[str] = frozenset()
+    """The topics of which it leads a partition whose manifest is not loaded, so that its bucket sizes are incomplete."""
 
     def to_json(self) -> bytes:
         """Return the body of `/v1/share`."""
@@ -186,6 +188,7 @@ class Share:
                 "topics": self.topics,
                 "lags": self.lags,
                 "lagsLeftOut": self.lags_left_out,
+                "notLoaded": sorted(self.not_loaded),
             },
             default=tuple,  # orjson cannot serialize named tuples
         )
@@ -205,6 +208,7 @@ class Share:
                     for group, topic, lag, *rest in found["lags"][:MAX_LAGS]
                 ],
                 int(found["lagsLeftOut"]),
+                frozenset(map(str, found.get("notLoaded", ()))),
             )
         except (TypeError, KeyError, AttributeError) as error:
             raise ValueError(f"not a broker's share: {error!r}") from error
@@ -216,6 +220,8 @@ class _Layout:
 
     version: int = -1
     topics: list[dict[str, Any]] = field(default_factory=list)
+    hosts: dict[str, set[int]] = field(default_factory=dict)
+    """The brokers that have a replica of each topic."""
     leads: Counter[int] = field(default_factory=Counter)
     replicas: Counter[int] = field(default_factory=Counter)
     moves: list[dict[str, Any]] = field(default_factory=list)
@@ -257,6 +263,7 @@ class Overview:
         broker = self._broker
         lags = await self._lags()
         sums: dict[str, list[float]] = defaultdict(lambda: [0.0] * 5)
+        not_loaded = set()
         async for partitions in self._slices(broker.replicas):
             now = broker.clock.monotonic()
             for partition in partitions:
@@ -269,12 +276,15 @@ class Overview:
                 if stats is not None and stats.remote_end >= 0:
                     row[1] += stats.remote_bytes
                     row[2] += stats.unprotected_bytes
+                elif stats is not None:
+                    not_loaded.add(partition.topic)
         pressure = broker.disk_watch.pressure
         return Share(
             (pressure.total_bytes, pressure.free_bytes),
             {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
             lags.shown[:MAX_LAGS],
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
+            frozenset(not_loaded),
         )
 
     async def build(self) -> Encoded:
@@ -296,7 +306,7 @@ class Overview:
         if self._layout.version != broker.view.version:
             self._layout = await self._lay_out()
         # Use a thread, because encoding thousands of topics would block the event loop.
-        encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout.topics, shares)
+        encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout, shares)
         self.min_ttl_s = TTL_PER_BUILD_TIME * (broker.clock.monotonic() - received_at + sent_at - began)
         return encoded
 
@@ -411,10 +421,12 @@ class Overview:
         processed = 0
         for name, topic in sorted(view.topics.items()):
             leaders, short = [], []
+            hosts = layout.hosts[name] = set()
             for index, state in topic.partitions():
                 leaders.append(state.leader)
                 layout.leads[state.leader] += 1
                 layout.replicas.update(state.replicas)
+                hosts.update(state.replicas)
                 if len(state.isr) < len(state.replicas) - len(state.adding):
                     short.append(index)
                 if transitions.is_reassigning(state):
@@ -600,20 +612,27 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
         }
 
 
-def _sum(shares: Iterable[TopicShare | None]) -> dict[str, float]:
-    found = [share for share in shares if share is not None]
+def topic_totals(
+    name: str, leaders: Iterable[int], hosts: Iterable[int], shares: Mapping[int, Share]
+) -> dict[str, float | None]:
+    """Return a topic's sizes and rates. A total is None unless all brokers that contribute to it have reported."""
+    found = [share.topics[name] for share in shares.values() if name in share.topics]
+    missing = set(leaders).difference(shares)
+    has_rates, has_volumes = missing <= {NO_LEADER}, shares.keys() >= set(hosts)
+    has_bucket = not missing and not any(name in share.not_loaded for share in shares.values())
     return {
-        "volumeBytes": sum(entry.volume_bytes for entry in found),
-        "bucketBytes": sum(entry.bucket_bytes for entry in found),
-        "unprotectedBytes": sum(entry.unprotected_bytes for entry in found),
-        "received": sum(entry.received for entry in found),
-        "sent": sum(entry.sent for entry in found),
+        "volumeBytes": sum(entry.volume_bytes for entry in found) if has_volumes else None,
+        "bucketBytes": sum(entry.bucket_bytes for entry in found) if has_bucket else None,
+        "unprotectedBytes": sum(entry.unprotected_bytes for entry in found) if has_bucket else None,
+        "received": sum(entry.received for entry in found) if has_rates else None,
+        "sent": sum(entry.sent for entry in found) if has_rates else None,
     }
 
 
-def _encode(shown: dict[str, Any], topics: Iterable[dict[str, Any]], shares: Mapping[int, Share]) -> Encoded:
+def _encode(shown: dict[str, Any], layout: _Layout, shares: Mapping[int, Share]) -> Encoded:
     shown["topics"] = [
-        {**topic, **_sum(share.topics.get(topic["name"]) for share in shares.values())} for topic in topics
+        {**topic, **topic_totals(topic["name"], topic["leaders"], layout.hosts[topic["name"]], shares)}
+        for topic in layout.topics
     ]
     body = orjson.dumps(shown)
     return Encoded(body, gzip.compress(body, compresslevel=1), f"{shown['broker']}-{shown['timeMs']}")

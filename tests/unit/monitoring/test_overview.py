@@ -9,7 +9,14 @@ import pytest
 
 from strandline_broker.monitoring import assets
 from strandline_broker.monitoring.group_lag import GroupLag
-from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, Share, TopicShare, problems
+from strandline_broker.monitoring.overview import (
+    NEXT_STEPS,
+    POSITIVE,
+    Share,
+    TopicShare,
+    problems,
+    topic_totals,
+)
 from strandline_operator.controller import status
 from strandline_operator.controller.conditions import Reason
 
@@ -73,3 +80,19 @@ def test_the_front_end_loads_nothing_from_elsewhere_and_parses_no_html() -> None
     policy = assets.HEADERS["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; ")
     assert "unsafe" not in policy
+
+
+@pytest.mark.parametrize(
+    ("leaders", "hosts", "not_loaded", "unknown"),
+    [
+        ([0], [0], (), set()),
+        ([0], [0, 1], (), {"volumeBytes"}),
+        ([0], [0], ("t",), {"bucketBytes", "unprotectedBytes"}),
+        ([0, -1], [0], (), {"bucketBytes", "unprotectedBytes"}),
+        ([0, 1], [0, 1], (), {"volumeBytes", "bucketBytes", "unprotectedBytes", "received", "sent"}),
+    ],
+)
+def test_a_total_that_lacks_a_part_is_unknown(leaders, hosts, not_loaded, unknown) -> None:
+    share = Share(topics={"t": TopicShare(1, 2, 3, 4, 5)}, not_loaded=frozenset(not_loaded))
+    totals = topic_totals("t", leaders, hosts, {0: Share.from_json(share.to_json())})
+    assert {name for name, value in totals.items() if value is None} == unknown

@@ -47,7 +47,7 @@ function observedProblems(overview) {
     down.length && { reason: "BrokersDown", message: `not running: ${brokerNames(down)}`, step: "If this persists, check the broker's log." },
     unresponsive.length && {
       reason: "BrokersNotResponding",
-      message: `no response from the HTTP port of ${brokerNames(unresponsive)}, so sizes, rates and lags are incomplete`,
+      message: `no response from the HTTP port of ${brokerNames(unresponsive)}, so some sizes, rates and lags are unknown`,
       step: "If this persists, check the broker's log and whether other brokers can reach its HTTP port.",
     },
     underReplicated && {

@@ -1,7 +1,7 @@
 // Remembers how values have changed since the page was opened. Neither server stores any history.
 
 import { brokerState } from "./cluster.js";
-import { brokerName, plural, sum } from "./format.js";
+import { brokerName, completeSum, plural } from "./format.js";
 
 const MAX_SAMPLES = 120;
 const MAX_SERIES = 20_000;
@@ -42,8 +42,9 @@ export function changePerSecond(samples) {
 export function observeOverview(overview) {
   if (overview === previous) return;
   // A total that lacks one broker's share would look like a drop.
-  if (overview.brokers.every((one) => one.answers || one.state === "stopped")) {
-    for (const name of ["received", "sent"]) sample(name, overview, sum(overview.topics, (topic) => topic[name]));
+  for (const name of ["received", "sent"]) {
+    const total = completeSum(overview.topics, (topic) => topic[name]);
+    if (total !== null) sample(name, overview, total);
   }
   if (previous) {
     const texts = [...brokerEvents(previous, overview), ...recordLeaderChanges(previous, overview)];

@@ -3,7 +3,7 @@
 import { watch } from "../lib/api.js";
 import { hasStatus, isInternal, offlineCount } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { bytes, number, rate, sum } from "../lib/format.js";
+import { bytes, completeSum, number, rate, sum } from "../lib/format.js";
 import { setParams } from "../lib/router.js";
 import { samplesOf } from "../lib/trends.js";
 import { table } from "../parts/table.js";
@@ -55,7 +55,7 @@ export function topicBadge(topic) {
 }
 
 function totals(overview) {
-  const total = (field) => sum(overview.topics, (topic) => topic[field]);
+  const total = (field) => completeSum(overview.topics, (topic) => topic[field]);
   const partitions = (topics) => sum(topics, (topic) => topic.leaders.length);
   const internal = overview.topics.filter(isInternal);
   const withStatus = hasStatus(overview);
