@@ -88,6 +88,10 @@ test-kubernetes: $(STAMP) ## tests against a real API server [micromamba; or KUB
 test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or AWS_ENDPOINT_URL_S3 and AWS credentials]
 	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m pytest tests/s3 -m s3
 
+.PHONY: test-alerts
+test-alerts: $(STAMP) ## fire the shipped alerts in a real Prometheus, in five minutes [prometheus, promtool, cc]
+	$(BIN)/python -m pytest tests/alerts -m alerts
+
 .PHONY: test-browser
 test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
 	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'

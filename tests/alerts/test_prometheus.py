@@ -164,7 +164,9 @@ def hung_disk(directory):
 
         site.start_working(replicas=3)
         try:
-            return site.expect("StrandlineDiskStalled", hang)
+            report = site.expect("StrandlineDiskStalled", hang)
+            assert "StrandlinePartitionsOffline" not in site.alerts(), "the other brokers have taken over"
+            return report
         finally:
             flag.unlink(missing_ok=True)
 
@@ -205,8 +207,9 @@ def healthy_restore(directory):
         "metadata": {"name": name},
         "spec": spec,
     }
-    (manifest := directory / "cluster.yaml").write_text(json.dumps(cluster))
-    site = Site(directory, *bucket, "-f", str(manifest), copy_delay_s=RESTORE_S)
+    (manifests := directory / "manifests").mkdir()
+    (manifests / "cluster.yaml").write_text(json.dumps(cluster))
+    site = Site(directory, *bucket, "--manifests", str(manifests), copy_delay_s=RESTORE_S)
     with site.prometheus(), site:
         site.scrape_brokers()
         assert site.produce("orders")

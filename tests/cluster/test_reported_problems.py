@@ -20,6 +20,7 @@ from strandline_broker.cluster.model import CLUSTER, TOPIC
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.log import Log
 from strandline_broker.monitoring import overview
+from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.partition import Partition
@@ -102,6 +103,7 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
                     step,
                 )
                 assert f'strandline_problems{{reason="{kind}",topic="t"}} 1.0' in demo.metrics()
+                assert await HttpServer(demo.broker)._find_reasons() == [], "the readiness probe passes"
                 demo.broker.problems.clear(kind, demo.partition)
             await asyncio.sleep(11)
             assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == ("True", "Ready")

@@ -42,6 +42,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
 
 if TYPE_CHECKING:
+    from strandline_broker.cluster.view import ClusterCache
     from strandline_broker.monitoring.group_lag import Lags
     from strandline_broker.net.metrics import NetMetrics
     from strandline_broker.replica.partition import Partition
@@ -1017,8 +1018,8 @@ class TopicTotals:
     replicated_out: int = 0
     unsynced_records: int = 0
 
-    def add(self, partition: Partition) -> None:
-        """Count one more partition."""
+    def add(self, partition: Partition, view: ClusterCache | None = None) -> None:
+        """Count one more partition. `view` may know a leader that a broker with a failing disk cannot follow."""
         log, leadership = partition.log, partition.leadership
         self.partitions += 1
         if leadership is not None:
@@ -1034,7 +1035,8 @@ class TopicTotals:
                 if lag > self.max_follower_lag and broker_id in state.replicas:
                     self.max_follower_lag = lag
         elif partition.leader_id < 0:
-            self.offline += 1
+            state_in_store = view.partition(partition.topic, partition.index) if view is not None else None
+            self.offline += state_in_store is None or state_in_store.leader < 0
         elif partition.lag > self.max_lag:
             self.max_lag = partition.lag
         self.failed += bool(log.failed)
@@ -1051,6 +1053,7 @@ class Snapshot:
     """The values of one scrape, in output order."""
 
     broker: list[_Reading]
+    view: ClusterCache
     topics: dict[str, TopicTotals] = field(default_factory=dict)
     bucket: list[_Reading] = field(default_factory=list)
     tiers: dict[str, TopicTier] | None = None
@@ -1080,7 +1083,8 @@ def begin_snapshot(broker: Broker) -> Snapshot:
             *_read(_SERVICE, broker),
             *_read(_SHARE, share.counters if share is not None else DeliveryCounters()),
             *_read(_CLEANER, cleaning.cleaner.metrics if cleaning is not None else CleanerMetrics()),
-        ]
+        ],
+        broker.view,
     )
     if broker.tiering is not None:
         snapshot.tiers = _tiers(broker.tiering)
@@ -1119,7 +1123,7 @@ def count_partitions(snapshot: Snapshot, partitions: Iterable[Partition]) -> Non
         totals = topics.get(partition.topic)
         if totals is None:
             totals = topics[partition.topic] = TopicTotals()
-        totals.add(partition)
+        totals.add(partition, snapshot.view)
 
 
 class MetricsRegistry:
