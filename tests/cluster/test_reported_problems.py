@@ -255,3 +255,18 @@ def test_a_cluster_is_not_ready_until_its_bootstrap_address_leads_to_a_broker(tm
                 assert await demo.condition(CLUSTER) == expected
 
     run(scenario())
+
+
+def test_a_leader_with_a_full_disk_is_reported_without_any_request(tmp_path):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            disk = demo.made.disk()
+            capacity, disk.capacity = disk.capacity, 0
+            await demo.keep_asking(1, ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"x")}))
+            await asyncio.sleep(35)
+            assert await demo.condition(TOPIC) == ("False", "PartitionUnavailable")
+            disk.capacity = capacity
+            await asyncio.sleep(20)
+            assert await demo.condition(TOPIC) == ("True", "Ready")
+
+    run(scenario())

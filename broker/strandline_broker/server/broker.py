@@ -542,6 +542,7 @@ class Broker:
             view=self.view,
             produce=produce,
             fetch=fetch,
+            is_writable=lambda: self.storage.health.writable,
             clock=self.clock,
         ).start(self.tasks)
         if self.tiering is not None and self.keeper is not None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.api.outcomes import CHECK_INTERVAL_S, OutcomeWatch
+from strandline_broker.api.outcomes import CHECK_INTERVAL_S, REPORT_AFTER_S, OutcomeWatch
+from strandline_broker.problems import Kind
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
     from strandline_broker.cluster.model import PartitionState
@@ -15,6 +18,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks
 
+_UNWRITABLE: Final = "unwritable"
 _PRUNE_INTERVAL_S: Final = 60.0
 """Pruning the verifications visits every partition, so it runs less often than the check."""
 
@@ -30,6 +34,7 @@ class ProblemWatch:
         view: ClusterView,
         produce: ProduceHandler,
         fetch: FetchHandler,
+        is_writable: Callable[[], bool],
         clock: Clock,
     ) -> None:
         self._broker_id = broker_id
@@ -37,6 +42,10 @@ class ProblemWatch:
         self._view = view
         self._produce = produce
         self._fetch = fetch
+        self._is_writable = is_writable
+        self._clock = clock
+        self._writable_at = clock.monotonic()
+        self._stranded: list[PartitionId] = []
         self._outcomes = OutcomeWatch(problems, self._is_led, clock)
 
     def start(self, tasks: Tasks) -> None:
@@ -50,7 +59,34 @@ class ProblemWatch:
     async def _check(self) -> None:
         self._produce.record_waiting()
         self._outcomes.check(self._produce.failures, self._fetch.failures)
+        self._report_stranded()
         self._problems.prune(self._is_hosted, self._is_led)
+
+    def _report_stranded(self) -> None:
+        """Report the partitions that this broker must lead although its disk has long been unwritable.
+
+        Such a leader may be unable to persist its epoch. Clients then find no leader and send no request that could fail.
+        """
+        now = self._clock.monotonic()
+        if self._is_writable():
+            self._writable_at = now
+            while self._stranded:
+                self._problems.clear(Kind.PARTITION_UNAVAILABLE, self._stranded.pop(), key=_UNWRITABLE)
+        elif now - self._writable_at >= REPORT_AFTER_S:
+            self._stranded = [
+                (topic.topic_id, index)
+                for topic in self._view.topics.values()
+                for index, state in topic.partitions()
+                if state.leader == self._broker_id
+            ]
+            for partition in self._stranded:
+                self._problems.report(
+                    Kind.PARTITION_UNAVAILABLE,
+                    "the leader cannot write to its disk, and no other replica can take over",
+                    partition,
+                    key=_UNWRITABLE,
+                    next_step="Free or add space if the volume is full; otherwise check the volume and its node.",
+                )
 
     def _state(self, partition: PartitionId) -> PartitionState | None:
         topic = self._view.visible_or_hidden(partition[0])

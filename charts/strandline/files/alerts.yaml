@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.object_namespace }}/{{ $labels.name }} is stalled: {{ $labels.reason }}"
           description: "The operator cannot apply it until a user acts. Its condition Stalled has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-resource-is-stalled
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
       - alert: StrandlineBrokersNotReporting
         expr: strandline_operator_condition{kind="Cluster", type="Ready", reason="BrokersNotReporting"} > 0
         for: 2m
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: "The state of Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} is unknown"
           description: "The operator cannot poll a running broker, so the conditions may miss its problems."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokersnotreporting
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#brokersnotreporting
       - alert: StrandlinePartitionsFailing
         expr: sum by (namespace, topic, reason) (strandline_problems{reason=~"PartitionUnavailable|RequestsFailing"}) > 0
         for: 1m
@@ -82,7 +82,7 @@ groups:
         annotations:
           summary: "Partitions of {{ $labels.topic }} cannot accept or serve records: {{ $labels.reason }}"
           description: "status.problems of the Cluster has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#requestsfailing
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#requestsfailing
       - alert: StrandlineDiskStalled
         expr: sum by (namespace, instance) (strandline_problems{reason="DiskStalled"}) > 0
         for: 1m
@@ -91,7 +91,7 @@ groups:
         annotations:
           summary: "The disk of broker {{ $labels.instance }} does not respond"
           description: "Other brokers lead its partitions if they have replicas in sync. Check the volume and its node."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#diskstalled
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#diskstalled
       - alert: StrandlineDamageNotRepaired
         expr: sum by (namespace, topic, reason) (strandline_problems{reason=~"ReplicaDamaged|ObjectDamaged"}) > 0
         for: 10m
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: "A copy of {{ $labels.topic }} has been damaged for 10 minutes: {{ $labels.reason }}"
           description: "status.problems of the Cluster has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#replicadamaged
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#replicadamaged
       # Fires for an hour after a loss. Unlike increase(), it also sees a loss before the first scrape.
       - alert: StrandlineRecordsUnrecoverable
         expr: strandline_losses_total > 0 unless strandline_losses_total == strandline_losses_total offset 1h
@@ -110,7 +110,7 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} found damaged records that have no good copy"
           description: "The damage is in the {{ $labels.tier }}. status.lost of the Topic names the records."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#recordslost
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#recordslost
       - alert: StrandlineCleanerStopped
         expr: sum by (namespace, instance) (strandline_problems{reason="CleanerStopped"}) > 0
         for: 5m
@@ -119,7 +119,7 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} does not compact some logs"
           description: "These logs keep growing. status.problems of the Cluster has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#cleanerstopped
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#cleanerstopped
       - alert: StrandlineBucketUnusable
         expr: strandline_tier_bucket_usable == 0
         for: 2m
@@ -137,7 +137,7 @@ groups:
         annotations:
           summary: "An operation on the bucket keeps failing: {{ $labels.reason }}"
           description: "status.problems of the Cluster has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#bucketoperationfailing
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#bucketoperationfailing
       - alert: StrandlineSharePartitionBlocked
         expr: sum by (namespace, topic) (strandline_problems{reason="SharePartitionBlocked"}) > 0
         for: 2m
@@ -146,7 +146,7 @@ groups:
         annotations:
           summary: "A share group waits for records of {{ $labels.topic }} that cannot be read"
           description: "status.problems of the Cluster has the cause and the next step."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#sharepartitionblocked
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#sharepartitionblocked
       - alert: StrandlineClusterSuperseded
         expr: sum by (namespace, instance) (strandline_problems{reason="Superseded"}) > 0
         for: 1m
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: "A restored cluster has superseded the cluster of broker {{ $labels.instance }}"
           description: "Both clusters accept writes, and neither has the other's records. Send all clients to one, and delete the other."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#superseded
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#superseded
       - alert: StrandlinePartitionsOffline
         expr: sum by (namespace, topic) (strandline_topic_offline_partitions) > 0
         for: 1m

@@ -196,19 +196,25 @@ class Status(Feature):
         if failing_s < FAILING_S:
             return
         if not self._is_named(*request):
-            self.journal.violation(RULE, f"{request[0]} has failed on {request[1]} for {failing_s:.0f} s")
+            shown = self._ready_condition(request[1][0])["message"]
+            self.journal.violation(
+                RULE, f"{request[0]} has failed on {request[1]} for {failing_s:.0f} s: {shown}"
+            )
         elif request not in self._judged:
             self._judged.add(request)
             self.journal.count("long failures named")
+
+    def _ready_condition(self, name: str) -> dict[str, str]:
+        topic = next(
+            obj for obj in self.world.cluster.server.list_objects(TOPIC)[0] if obj["metadata"]["name"] == name
+        )
+        return next(entry for entry in topic["status"]["conditions"] if entry["type"] == "Ready")
 
     def _is_named(self, api: str, partition: TopicPartition) -> bool:
         """Return whether the stored statuses name the partition as failing, or a cause that applies to it."""
         cluster = self.world.cluster
         (own,), _ = cluster.server.list_objects(CLUSTER)
-        topic = next(
-            obj for obj in cluster.server.list_objects(TOPIC)[0] if obj["metadata"]["name"] == partition[0]
-        )
-        ready = next(entry for entry in topic["status"]["conditions"] if entry["type"] == "Ready")
+        ready = self._ready_condition(partition[0])
         if ready["status"] == "False" and re.search(rf"\b{partition[0]}-{partition[1]}\b", ready["message"]):
             return True
         if api == "Fetch" and any(

@@ -37,10 +37,10 @@ def test_the_runbook_keeps_the_anchors_of_earlier_charts():
     assert PUBLISHED_ANCHORS - anchors(RUNBOOK) == set()
 
 
-def test_every_alert_links_to_a_section_of_the_runbook():
+def test_every_alert_links_to_a_section_of_the_manual():
     home = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))["home"]
     groups = yaml.safe_load((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))["groups"]
     for rule in (rule for group in groups for rule in group["rules"]):
         page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
-        assert page == f"{home}/blob/main/docs/operations.md"
-        assert anchor in anchors(RUNBOOK), rule["alert"]
+        assert page.startswith(f"{home}/blob/main/docs/")
+        assert anchor in anchors(ROOT / page.removeprefix(f"{home}/blob/main/")), rule["alert"]
