@@ -1,7 +1,7 @@
-"""`strandline dev` with the operator's metrics: `python -m tests.alerts.supervisor PORT COPY_DELAY_S dev ...`.
+"""`strandline dev` with the operator's metrics: `python -m tests.alerts.supervisor PORT RESTORE_DELAY_S dev ...`.
 
 `dev` runs the operator's controllers but serves no metrics, so this attaches the operator's registry and HTTP server to
-them. `COPY_DELAY_S` delays the first copy of a restore, as a large bucket would.
+them. `RESTORE_DELAY_S` makes a restore take that much longer, as a large bucket would.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import asyncio
 import sys
 from functools import partial
 
-from strandline_cli.dev import session
+from strandline_cli.dev import restore, session
 from strandline_cli.main import main
+from strandline_cli.restore.runner import run_restore
 from strandline_operator.controller.manager import build_controllers
 from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.metrics import CONTROLLER_LOOP, OperatorMetrics
-from strandline_tiered.directory_store import DirectoryStore
 
 NAMESPACE = "default"
 
@@ -38,18 +38,12 @@ def build_with_metrics(port, cluster, environment):
     return controller, {**tasks, "metrics": serve}
 
 
-def delay_first_copy(delay_s):
-    copy = DirectoryStore.copy
-
-    async def delayed(*arguments):
-        DirectoryStore.copy = copy
-        await asyncio.sleep(delay_s)
-        await copy(*arguments)
-
-    DirectoryStore.copy = delayed
+async def restore_late(delay_s, *arguments):
+    await asyncio.sleep(delay_s)
+    await run_restore(*arguments)
 
 
 if __name__ == "__main__":
     session.build_controllers = partial(build_with_metrics, int(sys.argv.pop(1)))
-    delay_first_copy(float(sys.argv.pop(1)))
+    restore.run_restore = partial(restore_late, float(sys.argv.pop(1)))
     main()

@@ -54,16 +54,16 @@ def is_serving(url):
 class Site(DevCluster):
     """A cluster whose brokers and controllers a Prometheus scrapes."""
 
-    def __init__(self, directory, *options, brokers=1, environment=(), copy_delay_s=0):
+    def __init__(self, directory, *options, brokers=1, environment=(), restore_delay_s=0):
         super().__init__(directory / "data", brokers=brokers, options=options)
         self.directory = directory
         self._environment = environment
-        self._copy_delay_s = copy_delay_s
+        self._restore_delay_s = restore_delay_s
         self._operator_port, self._prometheus_port = reserve_ports(1), reserve_ports(1)
-        self.start_timeout_s += copy_delay_s
+        self.start_timeout_s += restore_delay_s
 
     def command(self):
-        supervisor = ("-m", "tests.alerts.supervisor", str(self._operator_port), str(self._copy_delay_s))
+        supervisor = ("-m", "tests.alerts.supervisor", str(self._operator_port), str(self._restore_delay_s))
         return ["env", *self._environment, sys.executable, *supervisor, *super().command()[1:]]
 
     def run(self, *words):
@@ -209,7 +209,7 @@ def healthy_restore(directory):
     }
     (manifests := directory / "manifests").mkdir()
     (manifests / "cluster.yaml").write_text(json.dumps(cluster))
-    site = Site(directory, *bucket, "--manifests", str(manifests), copy_delay_s=RESTORE_S)
+    site = Site(directory, *bucket, "--manifests", str(manifests), restore_delay_s=RESTORE_S)
     with site.prometheus(), site:
         site.scrape_brokers()
         assert site.produce("orders")
