@@ -22,8 +22,8 @@ from strandline_broker.monitoring.reports import TierReport
 from strandline_broker.server import registration
 from strandline_broker.tiering import archiver, compacted, download
 from strandline_broker.tiering import bucket as tiering_bucket
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.restore.batch_check import BatchCheck
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
 from strandline_tiered import protocol
 from strandline_tiered.envelope import UnsupportedVersion, unseal

@@ -83,14 +83,14 @@ class CountingStore:
         elif isinstance(error, ObjectStoreError):
             self.counts.last_failure = str(error)
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         source = as_source(content)
         parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
         self.counts.puts += parts if parts == 1 else parts + 2
         self.counts.bytes_put += source.size
         with self._outcome():
-            await self._store.put(key, source, if_absent=if_absent)
+            return await self._store.put(key, source, if_absent=if_absent)
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

@@ -52,10 +52,11 @@ class DirectoryStore:
         self._durable: dict[Path, int] = {}
         """Directories whose own entries are synced. The inode reveals whether another process has recreated one."""
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         await self._in_thread(self._put, key, as_source(content), if_absent)
+        return False
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

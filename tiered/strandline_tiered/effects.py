@@ -13,7 +13,7 @@ from uuid import UUID
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import MANIFESTS, Name, PartitionKeys
 from strandline_tiered.manifest_format import decode_manifest, encode_manifest, load_page, make_page
-from strandline_tiered.object_store import NoSuchObject, ObjectStore, ObjectStoreError
+from strandline_tiered.object_store import NoSuchObject, ObjectStore, ObjectStoreError, put_verified
 from strandline_tiered.protocol_messages import (
     CheckSuccessor,
     Damaged,
@@ -80,7 +80,7 @@ class BucketEffects:
                 await store.put(keys.key(name), ())
                 return Stored(effect)
             case PutManifest(manifest):
-                await store.put(keys.key(manifest.name), (encode_manifest(manifest),))
+                await put_verified(store, keys.key(manifest.name), (encode_manifest(manifest),))
                 return Stored(effect)
             case ListManifests():
                 return Listed(effect, await self._list(MANIFESTS))
@@ -92,7 +92,7 @@ class BucketEffects:
                 return await self._read_manifest(effect, keys.key(name))
             case PutPage(entries):
                 page, data = make_page(entries, self._leader_epoch, self._new_id())
-                await store.put(keys.key(page.name), (data,))
+                await put_verified(store, keys.key(page.name), (data,))
                 return PageStored(page)
             case ReadPage(page):
                 return await self._read_page(effect, page.key(keys))

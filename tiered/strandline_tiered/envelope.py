@@ -65,10 +65,6 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
     found_magic, found_version, reserved, length = _HEAD.unpack_from(data)
     if found_magic != magic:
         raise FormatError(f"begins with {bytes(found_magic)!r} where {_text(magic)} should be")
-    if found_version > version:
-        raise UnsupportedVersion(
-            f"{_text(magic)} of version {found_version}: this release reads up to {version}; upgrade first"
-        )
     view = memoryview(data)
     (checksum,) = _CHECKSUM.unpack_from(data, _HEAD.size)
     body = view[HEADER_SIZE:]
@@ -76,6 +72,11 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
         raise FormatError(f"{_text(magic)} of version {found_version}: {len(body)} bytes, {length} announced")
     if checksum != crc32c(body, crc32c(view[: _HEAD.size])):
         raise FormatError(f"{_text(magic)}: wrong checksum")
+    # The checksum comes first, so that a damaged version is not mistaken for a newer release's object.
+    if found_version > version:
+        raise UnsupportedVersion(
+            f"{_text(magic)} of version {found_version}: this release reads up to {version}; upgrade first"
+        )
     return body
 
 

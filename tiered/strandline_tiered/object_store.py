@@ -119,9 +119,10 @@ Content = Sequence[bytes | memoryview] | Source
 class ObjectStore(Protocol):
     """A bucket, or a prefix of one. Keys are relative, `/`-separated. Safe to use from many tasks of one loop."""
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
-        """Store an object.
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
+        """Store an object, and return whether the store confirmed that it matches a checksum of the content.
 
+        A store that cannot tell returns False. Brokers then read the object back before they rely on it.
         Raises InvalidKey, ObjectExists (only with `if_absent`, and only where conditional writes are supported),
         SourceFailed, Rejected, Unavailable.
         """
@@ -231,3 +232,9 @@ def checksums(source: Source, start: int, length: int, *, md5: bool) -> tuple[st
         base64.b64encode(crc.to_bytes(4, "big")).decode(),
         base64.b64encode(digest.digest()).decode() if md5 else None,
     )
+
+
+async def put_verified(store: ObjectStore, key: str, content: Sequence[bytes]) -> None:
+    """Store a small object, and read it back unless the store has checked it. Raises ObjectStoreError."""
+    if not await store.put(key, content) and await store.get(key) != b"".join(content):
+        raise CorruptResponse(f"put {key}: the stored object differs from the upload")

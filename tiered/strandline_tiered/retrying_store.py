@@ -71,23 +71,24 @@ class RetryingStore:
         self.retries = 0
         """Total number of retries across all operations."""
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         source = as_source(content)
         unknown = False
 
-        async def attempt() -> None:
+        async def attempt() -> bool:
             nonlocal unknown
             try:
-                await self._store.put(key, source, if_absent=if_absent)
+                return await self._store.put(key, source, if_absent=if_absent)
             except ObjectExists:
                 if not (unknown and await self._has_content(key, source)):
                     raise
+                return False
             except Unavailable:
                 # Some servers close the connection during the upload instead of reporting that the key exists.
                 if if_absent and unknown and await self._exists(key):
                     if await self._has_content(key, source):
-                        return
+                        return False
                     raise ObjectExists(f"{key} already exists") from None
                 unknown = True
                 raise
@@ -95,7 +96,7 @@ class RetryingStore:
                 unknown = True
                 raise
 
-        await self._retry(f"put {key}", attempt, source.size)
+        return await self._retry(f"put {key}", attempt, source.size)
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

@@ -75,7 +75,7 @@ class S3Store:
         self._conditional_writes = True
         self._batched_deletes = True
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         source = as_source(content)
@@ -86,6 +86,8 @@ class S3Store:
                 raise
             self._conditional_writes = False
             await self._put(key, source, if_absent=False)
+        # Only a checksum in the response shows that the server has checked it. A server may ignore `Content-MD5`.
+        return bool(self._uploader.crc_verified)
 
     async def _put(self, key: str, source: Source, *, if_absent: bool) -> None:
         async with self._request("put", key) as client:

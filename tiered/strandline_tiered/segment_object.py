@@ -12,9 +12,10 @@ object's size first fetches the fixed-length footer.
 
 from __future__ import annotations
 
+import errno
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 from uuid import UUID
@@ -23,7 +24,7 @@ from crc32c import crc32c
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.epochs import History, history_of
-from strandline_tiered.object_store import PartsSource, Source, pieces
+from strandline_tiered.object_store import PIECE_BYTES, PartsSource, Source, pieces, read_exactly
 
 Buffer = bytes | bytearray | memoryview
 
@@ -31,6 +32,7 @@ MAGIC = b"STRNDSEG"
 VERSION = 1
 BLOCK_BYTES = 1 << 20
 """Size of a checksummed block of the log."""
+_PIECES_PER_BLOCK = BLOCK_BYTES // PIECE_BYTES
 MAX_TAIL_BYTES = 64 << 20
 """A segment under 4 GiB has a shorter tail, unless it is configured with an index entry per batch."""
 
@@ -76,6 +78,45 @@ class Companions(NamedTuple):
     producers: bytes = b""
 
 
+class ChecksummedLog:
+    """A `Source` that fails if the log returns other bytes than it did when its block checksums were computed.
+
+    A store checksums what it reads for the upload, so it would accept a log that was damaged after its verification.
+    """
+
+    __slots__ = ("_log", "_states", "size")
+
+    def __init__(self, log: Source) -> None:
+        """Read the log once. Blocks. Raises SourceFailed."""
+        self._log = log
+        self.size = log.size
+        # For each piece, the CRC-32C from the beginning of its block to the end of the piece.
+        self._states: list[int] = []
+        for number, piece in enumerate(pieces(log)):
+            self._states.append(crc32c(piece, self._state_before(number)))
+
+    def _state_before(self, number: int) -> int:
+        return self._states[number - 1] if number % _PIECES_PER_BLOCK else 0
+
+    @property
+    def block_checksums(self) -> list[int]:
+        """The CRC-32C of each block."""
+        count = len(self._states)
+        ends = range(_PIECES_PER_BLOCK, count + _PIECES_PER_BLOCK, _PIECES_PER_BLOCK)
+        return [self._states[min(end, count) - 1] for end in ends]
+
+    def read(self, start: int, length: int) -> bytes | memoryview:
+        """See `Source.read`."""
+        first, after = start // PIECE_BYTES, -(-(start + length) // PIECE_BYTES)
+        begin = first * PIECE_BYTES
+        data = memoryview(read_exactly(self._log, begin, min(after * PIECE_BYTES, self.size) - begin))
+        for number in range(first, after):
+            at = number * PIECE_BYTES - begin
+            if crc32c(data[at : at + PIECE_BYTES], self._state_before(number)) != self._states[number]:
+                raise OSError(errno.EIO, f"the log has changed near byte {begin + at} since it was verified")
+        return data[start - begin : start - begin + length]
+
+
 class SegmentObject:
     """A `Source` for a segment object. Only the tail is in memory, and the log is read from its own source."""
 
@@ -97,9 +138,11 @@ class SegmentObject:
 
 
 def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObject:
-    """Return the object for a sealed segment. Reads the log once, so it blocks. Raises SourceFailed."""
+    """Return the object for a sealed segment. Blocks unless `log` is a `ChecksummedLog`. Raises SourceFailed."""
+    if not isinstance(log, ChecksummedLog):
+        log = ChecksummedLog(log)
     sections = (
-        b"".join(map(_CHECKSUM.pack, _block_checksums(log))),
+        b"".join(map(_CHECKSUM.pack, log.block_checksums)),
         companions.offset_index,
         companions.time_index,
         companions.aborted_transactions,
@@ -109,20 +152,20 @@ def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObje
     return SegmentObject(log, (*sections, _footer(info, log.size, sections)))
 
 
-def indexes_from(offset_index: bytes, time_index: bytes, offsets: int, position: int) -> tuple[bytes, bytes]:
-    """Return a segment's indexes for an object that omits its first `offsets` offsets and `position` bytes."""
-    if not offsets and not position:
-        return offset_index, time_index
+def indexes_of(
+    offset_index: bytes, time_index: bytes, offsets: range, positions: range
+) -> tuple[bytes, bytes]:
+    """Return a segment's indexes for an object that holds only these relative offsets and positions."""
     return (
         b"".join(
-            _OFFSET_ENTRY.pack(relative - offsets, at - position)
+            _OFFSET_ENTRY.pack(relative - offsets.start, at - positions.start)
             for relative, at in _OFFSET_ENTRY.iter_unpack(offset_index)
-            if relative >= offsets and at >= position
+            if relative in offsets and at in positions
         ),
         b"".join(
-            _TIME_ENTRY.pack(timestamp, relative - offsets)
+            _TIME_ENTRY.pack(timestamp, relative - offsets.start)
             for timestamp, relative in _TIME_ENTRY.iter_unpack(time_index)
-            if relative >= offsets
+            if relative in offsets
         ),
     )
 
@@ -143,16 +186,6 @@ def object_bytes_of(log_bytes: int, companions: Companions) -> int:
     offset_index, time_index, aborted, epochs, producers = companions
     fixed_bytes = -(-log_bytes // BLOCK_BYTES) * _CHECKSUM.size + len(epochs) * _EPOCH.size + FOOTER_BYTES
     return log_bytes + fixed_bytes + sum(map(len, (offset_index, time_index, aborted, producers)))
-
-
-def _block_checksums(log: Source) -> list[int]:
-    found = []
-    for start in range(0, log.size, BLOCK_BYTES):
-        crc = 0
-        for piece in pieces(log, start, min(BLOCK_BYTES, log.size - start)):
-            crc = crc32c(piece, crc)
-        found.append(crc)
-    return found
 
 
 def _footer(info: SegmentInfo, log_bytes: int, sections: Sequence[bytes]) -> bytes:
@@ -226,30 +259,46 @@ class Tail:
         """See `Companions.aborted_transactions`."""
         return self._sections[3]
 
-    def position_of(self, offset: int) -> int:
-        """Return the position of a batch at or before the one that holds `offset`. The caller scans from there.
-
-        The result is 0 for an offset below the segment, and the last indexed position for an offset above it.
-        """
-        relative = offset - self.footer.info.base_offset
-        index = self._sections[1]
-        count = bisect_right(
-            range(len(index) // _OFFSET_ENTRY.size), relative, key=_field(_OFFSET_ENTRY, index, 0)
-        )
+    def offset_entry(self, offset: int) -> tuple[int, int] | None:
+        """Return (last offset, position) of the last indexed batch that ends at or below `offset`, if there is one."""
+        base, index = self.footer.info.base_offset, self._sections[1]
+        entries = range(len(index) // _OFFSET_ENTRY.size)
+        count = bisect_right(entries, offset - base, key=_field(_OFFSET_ENTRY, index, 0))
         if count == 0:
-            return 0
-        position: int = _OFFSET_ENTRY.unpack_from(index, (count - 1) * _OFFSET_ENTRY.size)[1]
-        return min(position, self.footer.log_bytes)
+            return None
+        relative, position = _OFFSET_ENTRY.unpack_from(index, (count - 1) * _OFFSET_ENTRY.size)
+        return base + relative, min(position, self.footer.log_bytes)
 
-    def position_of_time(self, timestamp: int) -> int:
-        """Return a position from which to scan for the first record with a timestamp (ms) at or after this one."""
+    def time_entry(self, timestamp: int) -> tuple[int, int] | None:
+        """Return (largest timestamp, last offset) of the last indexed batch that is older than `timestamp` (ms)."""
         index = self._sections[2]
         entries = range(len(index) // _TIME_ENTRY.size)
         count = bisect_left(entries, timestamp, key=_field(_TIME_ENTRY, index, 0))
         if count == 0:
-            return 0
-        relative: int = _TIME_ENTRY.unpack_from(index, (count - 1) * _TIME_ENTRY.size)[1]
-        return self.position_of(self.footer.info.base_offset + relative)
+            return None
+        indexed, relative = _TIME_ENTRY.unpack_from(index, (count - 1) * _TIME_ENTRY.size)
+        return indexed, self.footer.info.base_offset + relative
+
+    def index_entries(self) -> tuple[Iterator[tuple[int, int]], Iterator[tuple[int, int]]]:
+        """Return all entries of both indexes, in the forms of `offset_entry` and `time_entry`."""
+        base = self.footer.info.base_offset
+        return (
+            ((base + relative, at) for relative, at in _OFFSET_ENTRY.iter_unpack(self._sections[1])),
+            ((time, base + relative) for time, relative in _TIME_ENTRY.iter_unpack(self._sections[2])),
+        )
+
+    def position_of(self, offset: int) -> int:
+        """Return the position of a batch at or before the one that holds `offset`, provided that the index is correct.
+
+        The result is 0 for an offset below the segment, and the last indexed position for an offset above it.
+        """
+        entry = self.offset_entry(offset)
+        return entry[1] if entry is not None else 0
+
+    def position_of_time(self, timestamp: int) -> int:
+        """Return a position from which to scan for the first record with a timestamp (ms) at or after this one."""
+        entry = self.time_entry(timestamp)
+        return self.position_of(entry[1]) if entry is not None else 0
 
     def check(self, start: int, data: Buffer) -> None:
         """Verify the complete blocks in `data`, which begins at position `start` of the log. Raises FormatError."""

@@ -38,7 +38,7 @@ from strandline_tiered.keys import (
 from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.object_store import NoSuchObject, ObjectStore
-from strandline_tiered.segment_object import FOOTER_BYTES, Footer, parse_footer, parse_tail
+from strandline_tiered.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
 from strandline_tiered.workers import for_each
 
 AT_ONCE = 16
@@ -213,7 +213,11 @@ class Verifier:
             if self._log_check is None:
                 await check_segment(self._store, keys, entry)
             else:
-                self.totals.bytes_read += await check_deeply(self._store, keys, entry, self._log_check)
+                self.totals.bytes_read += await check_deeply(
+                    self._store, keys, entry, self._log_check, with_indexes=True
+                )
+        except WrongIndex as error:
+            result.damage(entry.key(keys), f"damaged index, the records are intact but slow to find: {error}")
         except FormatError as error:
             result.damage(entry.key(keys), f"damaged segment, {lost} completely: {error}")
         except NoSuchObject:
@@ -247,15 +251,23 @@ READ_BYTES = 4 << 20
 _ABORTED = 3
 
 
+class WrongIndex(FormatError):  # noqa: N818 - names what was found
+    """An object's batches are intact, but its offset index or time index contradicts them."""
+
+
 class LogCheck(Protocol):
     """Validates the log of one segment incrementally."""
+
+    def expect_indexes(self, tail: Tail) -> None:
+        """Also compare the batches with the object's indexes. Call it before `feed`."""
+        ...
 
     def feed(self, data: memoryview) -> None:
         """Consume the next bytes. Raises FormatError for an invalid batch."""
         ...
 
     def end(self) -> None:
-        """Finish the check. Raises FormatError if the log ends within a batch."""
+        """Finish the check. Raises FormatError if the log ends within a batch, and WrongIndex."""
         ...
 
 
@@ -274,7 +286,8 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("partition", info.partition, owner.partition),
         ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
         ("base offset", info.base_offset, entry.name.base_offset),
-        ("end offset", info.end_offset, entry.end_offset),
+        # A repair may have replaced only the last records of an object.
+        ("end offset", min(info.end_offset, entry.end_offset), entry.end_offset),
         ("first timestamp", info.base_timestamp, entry.base_timestamp),
         ("largest timestamp", info.max_timestamp, entry.max_timestamp),
         ("bytes of log", footer.log_bytes, entry.log_bytes),
@@ -298,18 +311,27 @@ async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *
 
 
 async def check_deeply(
-    store: ObjectStore, keys: PartitionKeys, entry: Entry, make_check: MakeLogCheck, *, key: str = ""
+    store: ObjectStore,
+    keys: PartitionKeys,
+    entry: Entry,
+    make_check: MakeLogCheck | None,
+    *,
+    key: str = "",
+    with_indexes: bool = False,
 ) -> int:
     """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
 
-    Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so it counts
+    only `with_indexes`. Raises FormatError, NoSuchObject, Rejected, Unavailable.
     """
     key = key or entry.key(keys)
     data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
     _expect_size(entry, entry.log_bytes + len(data))
     tail = parse_tail(data, entry.object_bytes)
     _expect(entry, keys, tail.footer)
-    check = make_check(entry)
+    check = make_check(entry) if make_check is not None else None
+    if check is not None and with_indexes:
+        check.expect_indexes(tail)
     step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
     for start in range(0, entry.log_bytes, step):
         end = min(start + step, entry.log_bytes)
@@ -317,8 +339,10 @@ async def check_deeply(
         if len(piece) != end - start:
             raise FormatError(f"it ends within its log, at {start + len(piece)}")
         tail.check(start, piece)
-        check.feed(memoryview(piece))
-    check.end()
+        if check is not None:
+            check.feed(memoryview(piece))
+    if check is not None:
+        check.end()
     return entry.object_bytes
 
 

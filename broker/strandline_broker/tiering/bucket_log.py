@@ -41,7 +41,7 @@ from strandline_tiered.remote_reader import ReaderConfig, RemoteReader, SegmentR
 from strandline_tiered.segment_object import FOOTER_BYTES, parse_footer, parse_tail
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.wire.batch import BatchHeader
@@ -163,6 +163,8 @@ class BucketLog:
         """The known lost ranges. The archiver sets them."""
         self.on_gone: Callable[[], None] | None = None
         """Called when an object that the manifest references is missing."""
+        self.on_corrupt: Callable[[int], None] | None = None
+        """Called with an offset whose object or page fails its checksum."""
 
     @property
     def end_offset(self) -> int:
@@ -208,8 +210,15 @@ class BucketLog:
         segment, reader = self._ref(entry), self._reader.segments
         following = self.manifest.first_from(entry.end_offset)
         then = self._ref(following) if isinstance(following, Entry) else None
-        position = max(await reader.locate(segment, offset), entry.start_position)
-        wanted = max_bytes + _INDEX_SLACK
+        indexed = (await reader.tail(segment)).offset_entry(offset)
+        position, wanted = entry.start_position, max_bytes + _INDEX_SLACK
+        if indexed is not None and indexed[1] > position:
+            data = memoryview(await reader.read(segment, indexed[1], wanted, then=then))
+            if _is_indexed_batch(data, indexed[0]):
+                start, end, needed = _cut(segment.key, indexed[1], data, offset, max_bytes)
+                if end > start:
+                    return data[start:end]
+                position, wanted = indexed[1] + start, max(needed, max_bytes)
         while position < segment.log_bytes:
             data = memoryview(await reader.read(segment, position, wanted, then=then))
             start, end, needed = _cut(segment.key, position, data, offset, max_bytes)
@@ -262,6 +271,8 @@ class BucketLog:
                 self.on_gone()
             raise RemoteGone(f"{error} is gone from the bucket") from error
         except FormatError as error:
+            if self.on_corrupt is not None:
+                self.on_corrupt(offset)
             raise RemoteCorrupt(str(error)) from error
         except ObjectStoreError as error:
             raise RemoteUnavailable(str(error)) from error
@@ -315,8 +326,7 @@ class BucketLog:
         """Return the entry's first record at or after offset `floor` whose timestamp is at least `timestamp`."""
         floor = max(floor, entry.start_offset)
         with self._errors(entry.end_offset - 1):
-            tail = await self._reader.segments.tail(self._ref(entry))
-            position = max(tail.position_of_time(timestamp), tail.position_of(floor))
+            position = await self._position_of(entry, max(floor, await self._older_until(entry, timestamp)))
             async for header, batch in self._batches(entry, position):
                 if header.max_timestamp >= timestamp and header.last_offset >= floor:
                     with _decode_errors(entry, header):
@@ -325,13 +335,33 @@ class BucketLog:
                         return OffsetAt(*found, header.leader_epoch)
         return None
 
+    async def _position_of(self, entry: Entry, offset: int) -> int:
+        """Return the position of a batch at or before the one that holds `offset`. A wrong index entry is ignored."""
+        segment, reader = self._ref(entry), self._reader.segments
+        indexed = (await reader.tail(segment)).offset_entry(offset)
+        if indexed is None or not _is_indexed_batch(
+            await reader.read(segment, indexed[1], HEADER_SIZE), indexed[0]
+        ):
+            return 0
+        return indexed[1]
+
+    async def _older_until(self, entry: Entry, timestamp: int) -> int:
+        """Return an offset below which all records are older than `timestamp`. A wrong index entry is ignored."""
+        indexed = (await self._reader.segments.tail(self._ref(entry))).time_entry(timestamp)
+        if indexed is not None:
+            position = await self._position_of(entry, indexed[1])
+            async with contextlib.aclosing(self._batches(entry, position)) as batches:
+                async for header, _ in batches:
+                    if header.last_offset >= indexed[1]:
+                        return indexed[1] if (header.max_timestamp, header.last_offset) == indexed else 0
+        return 0
+
     async def _latest(self, entry: Entry, floor: int, end: int) -> OffsetAt | None:
         """Return the entry's first record with the highest timestamp in [floor, end)."""
         floor = max(floor, entry.start_offset)
         best: OffsetAt | None = None
         with self._errors(entry.end_offset - 1):
-            tail = await self._reader.segments.tail(self._ref(entry))
-            async for header, batch in self._batches(entry, tail.position_of(floor)):
+            async for header, batch in self._batches(entry, await self._position_of(entry, floor)):
                 if header.base_offset >= end:
                     break
                 if header.max_timestamp <= (best.timestamp if best is not None else -1):
@@ -344,7 +374,7 @@ class BucketLog:
                     break
         return best
 
-    async def _batches(self, entry: Entry, position: int) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
+    async def _batches(self, entry: Entry, position: int) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
         """Yield the batches of an object from a position on."""
         segment = self._ref(entry)
         wanted = _SCANNED_BYTES
@@ -368,6 +398,17 @@ def _may_be_later(part: Entry | PageRef, best: OffsetAt | None) -> bool:
     if best is None:
         return True
     return (-part.max_timestamp, part.start_offset) < (-best.timestamp, best.offset)
+
+
+def _is_indexed_batch(data: bytes | memoryview, last_offset: int) -> bool:
+    """Whether `data` begins with the batch that an index entry names.
+
+    Earlier versions uploaded indexes without verifying them, and a wrong entry would make a read skip records.
+    """
+    if len(data) < HEADER_SIZE:
+        return False
+    header = read_header(data)
+    return header.magic == MAGIC and header.last_offset == last_offset
 
 
 def _header(key: str, position: int, data: memoryview, at: int) -> BatchHeader:

@@ -2,6 +2,9 @@
 
 All archivers of a broker share one `SegmentUploader`, which limits concurrency and bandwidth. It streams each segment
 from disk, so only the indexes, the producer snapshot and the pieces in flight are held in memory.
+
+An upload succeeds only if the segment passed its verification, and the store confirmed its checksum or returned the
+same bytes (design 7.2).
 """
 
 from __future__ import annotations
@@ -18,13 +21,16 @@ from strandline_broker.log.producers import decode as decode_snapshot
 from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import encode_aborted
+from strandline_broker.log.verify import verify_segment
 from strandline_broker.replica.remote import RemoteUnavailable
+from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import SegmentName
 from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.object_store import CorruptResponse, ObjectStoreError, SourceFailed
 from strandline_tiered.protocol_messages import Compaction, RangeUploaded
-from strandline_tiered.segment_object import Companions, SegmentInfo, build, indexes_from
+from strandline_tiered.segment_object import ChecksummedLog, Companions, SegmentInfo, build, indexes_of
+from strandline_tiered.verify import check_deeply
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -60,6 +66,10 @@ def stable_sealed_end(partition: Partition) -> int:
 
 SPACING_BYTES_PER_S = 128 << 20
 """While upload slots are free, an upload starts when the previous one would have ended at this rate, or after 1 s."""
+_RECENT_STATES = 4
+"""Rebuilt producer states that are kept per partition. Each concurrent upload continues from one of them."""
+_MAX_BACKLOGS = 10_000
+"""The number of partitions whose rebuilt producer states are kept."""
 
 
 class SegmentUploader:
@@ -75,9 +85,12 @@ class SegmentUploader:
         max_uploads: int,
         bytes_per_second: int,
     ) -> None:
-        self._store = store
+        self.store = store
+        self.store_checks = False
+        """Whether the store confirmed the checksum of the last upload."""
+        self._producers: dict[tuple[bytes, int, int], dict[int, bytes]] = {}
         self.executor = executor
-        self._new_id = new_id
+        self.new_id = new_id
         self._slots = asyncio.Semaphore(max_uploads)
         self._max_uploads = max_uploads
         self._pace = Pace(bytes_per_second, clock)
@@ -99,7 +112,13 @@ class SegmentUploader:
             is_cleaned = log.compaction.superseded_below > effect.start_offset
             if segment is log.active or segment.base_offset != wanted.base_offset or is_cleaned:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} has changed")
-            return await self._upload(partition, keys, number, effect.start_offset, is_partial=False)
+            return await self._upload(
+                partition,
+                keys,
+                number,
+                range(effect.start_offset, log.segments[number + 1].base_offset),
+                is_partial=False,
+            )
 
     async def upload_range(
         self, partition: Partition, keys: PartitionKeys, effect: UploadRange
@@ -114,8 +133,26 @@ class SegmentUploader:
                     f"{log.directory}: offset {start} is not in a sealed segment",
                 )
             compaction = compaction_of(log)
-            entry = await self._upload(partition, keys, number, start, is_partial=True)
+            entry = await self._upload(
+                partition, keys, number, range(start, log.segments[number + 1].base_offset), is_partial=True
+            )
             return RangeUploaded(effect, entry, compaction)
+
+    async def upload_again(self, partition: Partition, keys: PartitionKeys, start: int, end: int) -> Entry:
+        """Upload uncleaned records from `start` up to `end` or to the end of their segment. Raises as `upload` does."""
+        log = partition.log
+        async with self._slot(log):
+            number = log.segment_of(start)
+            if (
+                start < max(log.start_offset, log.compaction.superseded_below)
+                or log.segments[number] is log.active
+            ):
+                raise KafkaError(
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"{log.directory}: offset {start} is not in a sealed segment",
+                )
+            end = min(end, log.segments[number + 1].base_offset)
+            return await self._upload(partition, keys, number, range(start, end), is_partial=True)
 
     @asynccontextmanager
     async def _slot(self, log: Log) -> AsyncIterator[None]:
@@ -126,74 +163,125 @@ class SegmentUploader:
             self.in_flight += 1
             try:
                 yield
+            except (OSError, CorruptBatch, SourceFailed) as error:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
             except ObjectStoreError as error:
                 raise RemoteUnavailable(str(error)) from error
-            except (OSError, CorruptBatch) as error:
-                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
             finally:
                 self.in_flight -= 1
 
     async def _upload(
-        self, partition: Partition, keys: PartitionKeys, number: int, start: int, *, is_partial: bool
+        self, partition: Partition, keys: PartitionKeys, number: int, records: range, *, is_partial: bool
     ) -> Entry:
-        """Upload the segment with this index. With `is_partial`, the object omits the batches below `start`."""
-        # Capture everything from the log before the first await, because the log may change or close afterwards.
+        """Upload records of the segment with this index. With `is_partial`, the object omits all other batches."""
         log, leader_epoch = partition.log, partition.leader_epoch
-        segment, end = log.segments[number], log.segments[number + 1].base_offset
-        base, start_position = segment.base_offset, segment.position_of(start)
-        skipped_bytes = start_position if is_partial else 0
-        if skipped_bytes:
-            base = min(start, segment.header_at(start_position).base_offset)
-        source = FileSource(segment.file, segment.size - skipped_bytes, skipped_bytes)
+        segment, start, end = log.segments[number], records.start, records.stop
+        if segment.damage:
+            await self._verify(log, segment)
+        start_position = await self._position_of(log, segment, start)
+        is_clipped = end < log.segments[number + 1].base_offset
+        end_position = await self._position_of(log, segment, end) if is_clipped else segment.size
+        # Damage that passes the verification lies below the log start, and must stay out of the object.
+        skipped_bytes = start_position if is_partial or segment.damage else 0
+        source = FileSource(segment.file, end_position - skipped_bytes, skipped_bytes)
+        # The checksums are computed before the verification and enforced after it, so they describe verified bytes.
+        loop = asyncio.get_running_loop()
+        content = await loop.run_in_executor(self.executor, ChecksummedLog, source)
+        await self._verify(log, segment)
+        if segment.damage and segment.damage[-1].end > skipped_bytes:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} has damaged batches")
+        # Capture everything else from the log before the next await, because the log may change or close afterwards.
+        base = (
+            min(start, segment.header_at(start_position).base_offset)
+            if skipped_bytes
+            else segment.base_offset
+        )
         indexes = segment.offset_index.to_bytes(), segment.time_index.to_bytes()
         epochs = history_of(entry for entry in log.epochs.entries if entry[1] < end)
-        segments, snapshots = log.segments[: number + 1], list(log.snapshots)
+        segments, snapshots = log.segments[: log.segment_of(segment.base_offset) + 1], list(log.snapshots)
         # All these transactions have completed, because nothing above the last stable offset is uploaded.
         aborted = encode_aborted(log.aborted_transactions(base, end))
         timestamps = segment.load_first_timestamp(), segment.max_timestamp
         info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
+        known = self._recent_producers(partition)
 
         def prepare() -> SegmentObject:
-            own_indexes = indexes_from(*indexes, base - segment.base_offset, skipped_bytes)
-            producers = producers_at(log, segments, snapshots, end)
-            return build(info, source, Companions(*own_indexes, aborted, epochs, producers))
+            own_indexes = indexes
+            if skipped_bytes or is_clipped:
+                offsets = range(base - segment.base_offset, end - segment.base_offset)
+                own_indexes = indexes_of(*indexes, offsets, range(skipped_bytes, end_position))
+            producers = producers_at(log, segments, snapshots, end, known)
+            return build(info, content, Companions(*own_indexes, aborted, epochs, producers))
 
-        built = await asyncio.get_running_loop().run_in_executor(self.executor, prepare)
-        name = SegmentName(base, leader_epoch, self._new_id())
+        built = await loop.run_in_executor(self.executor, prepare)
+        name = SegmentName(base, leader_epoch, self.new_id())
+        position = start_position - skipped_bytes
+        entry = Entry(start, end, name, built.size, source.size, position, *timestamps, bool(aborted))
+        await self._put(keys, entry, built)
+        return entry
+
+    async def _position_of(self, log: Log, segment: Segment, offset: int) -> int:
+        try:
+            return segment.position_of(offset)
+        except CorruptBatch:
+            await self._verify(log, segment)  # reports the damage
+            raise
+
+    async def _verify(self, log: Log, segment: Segment) -> None:
+        """Verify a segment's batches and indexes. Damage starts the segment's repair. Raises KafkaError, OSError."""
+        if not await verify_segment(log, segment, self.executor):
+            what = "is damaged and waits for its repair" if segment.damage else "has changed"
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} {what}")
+
+    def _recent_producers(self, partition: Partition) -> dict[int, bytes]:
+        """Return the producer states that the uploads of this epoch have rebuilt most recently, by offset."""
+        key = (partition.topic_id, partition.index, partition.leader_epoch)
+        states = self._producers[key] = self._producers.pop(key, {})
+        if len(self._producers) > _MAX_BACKLOGS:
+            del self._producers[next(iter(self._producers))]
+        return states
+
+    async def _put(self, keys: PartitionKeys, entry: Entry, built: SegmentObject) -> None:
+        """Store an object, and read it back unless the store has checked it. Raises ObjectStoreError."""
         await self._pace.take(built.size)
         # Simultaneous uploads delay producers, so space them out unless there is a backlog.
         if self.in_flight < self._max_uploads:
             await self._spacing.take(min(built.size, SPACING_BYTES_PER_S))
-        await self._store.put(keys.key(name), built)
+        self.store_checks = await self.store.put(entry.key(keys), built)
+        if not self.store_checks:
+            try:
+                await check_deeply(self.store, keys, entry, None)
+            except FormatError as error:
+                raise CorruptResponse(
+                    f"put {entry.key(keys)}: the stored object is damaged: {error}"
+                ) from error
         self.uploads += 1
         self.uploaded_bytes += built.size
-        return Entry(
-            start,
-            end,
-            name,
-            built.size,
-            source.size,
-            start_position - skipped_bytes,
-            *timestamps,
-            has_aborted_transactions=bool(aborted),
-        )
 
 
-def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset: int) -> bytes:
+def producers_at(
+    log: Log,
+    segments: list[Segment],
+    snapshots: list[int],
+    offset: int,
+    rebuilt: dict[int, bytes] | None = None,
+) -> bytes:
     """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
 
     If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
     producers that wrote only before the oldest segment are unknown, as after a recovery. Raises OSError, CorruptBatch.
+
+    A log keeps only its newest snapshots. `rebuilt` holds the results of earlier calls by offset and is updated, so that
+    the uploads of a backlog replay each segment once.
     """
+    rebuilt = {} if rebuilt is None else rebuilt
     producers = ProducerState()
     covered = segments[0].base_offset
-    for snapshot in (
-        snapshots[bisect_right(snapshots, offset) - 1 :: -1] if snapshots and snapshots[0] <= offset else ()
-    ):
-        if snapshot < covered:
-            break
+    for snapshot in sorted({*snapshots, *rebuilt}, reverse=True):
+        if not covered <= snapshot <= offset:
+            continue
         try:
-            data = log.disk.read_bytes(snapshot_path(log.directory, snapshot))
+            data = rebuilt.get(snapshot) or log.disk.read_bytes(snapshot_path(log.directory, snapshot))
             entries = decode_snapshot(data)
         except (FileNotFoundError, CorruptSnapshot):
             continue
@@ -209,7 +297,10 @@ def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset
             if covered <= header.base_offset < offset:
                 note_batch(producers, segment, position, header)
     producers.settle()
-    return encode_snapshot(producers)
+    data = rebuilt[offset] = encode_snapshot(producers)
+    if len(rebuilt) > _RECENT_STATES:
+        del rebuilt[next(iter(rebuilt))]
+    return data
 
 
 class FileSource:

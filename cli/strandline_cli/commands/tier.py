@@ -109,7 +109,7 @@ def verify(
     checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders upload segments
     before publishing them. It is safe to run this while brokers are running.
     """
-    from strandline_cli.restore.batch_check import BatchCheck
+    from strandline_broker.tiering.batch_check import BatchCheck
     from strandline_tiered.verify import Verifier
 
     def report(finding: Finding) -> None:

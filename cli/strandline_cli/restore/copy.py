@@ -7,7 +7,7 @@ from dataclasses import replace
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import partition_for
-from strandline_cli.restore.batch_check import BatchCheck
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.objects import tiers
 from strandline_cli.restore.source import Source, StalledError
 from strandline_tiered.envelope import FormatError

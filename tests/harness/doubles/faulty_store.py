@@ -104,15 +104,14 @@ class FaultyStore:
         self.plan = plan
         self._landing: set[asyncio.Task[None]] = set()
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         fault = self._draw("put", key)
         if fault is None:
-            await self._store.put(key, content, if_absent=if_absent)
-            return
+            return await self._store.put(key, content, if_absent=if_absent)
         sent = [bytes(piece) for piece in pieces(as_source(content))]
-        await self._suffer(
+        return await self._suffer(
             fault, "put", key, lambda: self._store.put(key, sent, if_absent=if_absent), writes=True
         )
 

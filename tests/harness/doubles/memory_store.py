@@ -18,15 +18,17 @@ from strandline_tiered.object_store import (
 class MemoryStore:
     """See `ObjectStore`. Tests may inspect and modify `objects`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, checks_checksums: bool = True) -> None:
+        self.checks_checksums = checks_checksums
         self.objects: dict[str, bytes] = {}
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         if if_absent and key in self.objects:
             raise ObjectExists(key)
         self.objects[key] = b"".join(pieces(as_source(content)))
+        return self.checks_checksums
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

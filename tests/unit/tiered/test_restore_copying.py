@@ -19,7 +19,7 @@ from tests.harness.tiered.bucket_support import (
 )
 from tests.harness.tiered.restore_support import tiers
 
-from strandline_cli.restore.batch_check import BatchCheck
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.object_store import (
     NoSuchObject,

@@ -18,7 +18,7 @@ from tests.harness.tiered.bucket_support import (
     segment,
 )
 
-from strandline_cli.restore.batch_check import BatchCheck
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.keys import ClaimName
 from strandline_tiered.manifest import Manifest
 from strandline_tiered.segment_object import BLOCK_BYTES

@@ -1,10 +1,19 @@
-"""Streaming validation of a segment's record batches, for the `--deep` option of `strandline tier`."""
+"""Streaming validation of a segment's record batches, for brokers and for the `--deep` option of `strandline tier`."""
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, crc_ok, read_header
 from strandline_tiered.envelope import FormatError
-from strandline_tiered.manifest import Entry
+from strandline_tiered.verify import WrongIndex
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline_broker.wire.batch import BatchHeader
+    from strandline_tiered.manifest import Entry
+    from strandline_tiered.segment_object import Tail
 
 
 class BatchCheck:
@@ -20,6 +29,11 @@ class BatchCheck:
         self._next_offset = entry.name.base_offset
         self._epoch = -1
         self._start_seen = False
+        self._indexes: _IndexCheck | None = None
+
+    def expect_indexes(self, tail: Tail) -> None:
+        """See `LogCheck.expect_indexes`."""
+        self._indexes = _IndexCheck(*tail.index_entries())
 
     def feed(self, data: memoryview) -> None:
         """See `LogCheck.feed`."""
@@ -56,6 +70,8 @@ class BatchCheck:
             # Compaction may have removed the first batches of an object.
             self._start_seen = self._position == 0 or header.base_offset <= entry.start_offset
         self._next_offset, self._epoch = header.next_offset, header.leader_epoch
+        if self._indexes is not None:
+            self._indexes.add(self._position, header)
         return header.size
 
     def end(self) -> None:
@@ -66,4 +82,30 @@ class BatchCheck:
             entry = self._entry
             raise FormatError(
                 f"no batch that leads to offset {entry.start_offset} begins at {entry.start_position}"
+            )
+        if self._indexes is not None:
+            self._indexes.end()
+
+
+class _IndexCheck:
+    """Matches the entries of both indexes with the batches, in order. A wrong entry stays unmatched until the end."""
+
+    def __init__(self, offsets: Iterator[tuple[int, int]], times: Iterator[tuple[int, int]]) -> None:
+        self._offsets, self._times = offsets, times
+        self._offset_entry, self._time_entry = next(offsets, None), next(times, None)
+
+    def add(self, position: int, header: BatchHeader) -> None:
+        if self._offset_entry == (header.last_offset, position):
+            self._offset_entry = next(self._offsets, None)
+        if self._time_entry == (header.max_timestamp, header.last_offset):
+            self._time_entry = next(self._times, None)
+
+    def end(self) -> None:
+        if self._offset_entry is not None:
+            offset, position = self._offset_entry
+            raise WrongIndex(f"no batch at {position} ends with offset {offset}, as its offset index says")
+        if self._time_entry is not None:
+            timestamp, offset = self._time_entry
+            raise WrongIndex(
+                f"no batch ends with offset {offset} at time {timestamp}, as its time index says"
             )
