@@ -50,9 +50,9 @@ def _release_through(end_of: Any) -> list[Patch]:
     def mutated(self: Archiver, event: Any) -> None:
         hear(self, event)
         end = end_of(self.state)
-        if end > self._tier.tiered_through:
-            self._tier._bounds.raise_tiered_through(end)
-            self._tier._moved()
+        if end > self.tier.tiered_through:
+            self.tier._bounds.raise_tiered_through(end)
+            self.tier._moved()
 
     return [(Archiver, "handle", mutated)]
 
@@ -101,7 +101,7 @@ def _followers_trust_manifests() -> list[Patch]:
 
     def mutated(self: Archiver, event: Any) -> None:
         hear(self, event)
-        self._tier._moved()
+        self.tier._moved()
 
     return [(PartitionTier, "tiered_through", property(through)), (Archiver, "handle", mutated)]
 

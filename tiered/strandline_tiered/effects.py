@@ -12,7 +12,7 @@ from uuid import UUID
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import MANIFESTS, Name, PartitionKeys
-from strandline_tiered.manifest_format import decode_manifest, encode_manifest, load_page, make_page
+from strandline_tiered.manifest_format import decode_manifest, encode_manifest, load_page
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, ObjectStoreError, put_verified
 from strandline_tiered.protocol_messages import (
     CheckSuccessor,
@@ -35,6 +35,8 @@ from strandline_tiered.protocol_messages import (
     ReadPage,
     Stored,
 )
+from strandline_tiered.protocol_rules import shows_successor
+from strandline_tiered.rebuild import store_page
 
 BucketEffect: TypeAlias = (
     PutClaim
@@ -91,14 +93,17 @@ class BucketEffects:
             case ReadManifest(name):
                 return await self._read_manifest(effect, keys.key(name))
             case PutPage(entries):
-                page, data = make_page(entries, self._leader_epoch, self._new_id())
-                await put_verified(store, keys.key(page.name), (data,))
-                return PageStored(page)
+                return PageStored(await store_page(store, keys, entries, self._leader_epoch, self._new_id()))
             case ReadPage(page):
                 return await self._read_page(effect, page.key(keys))
             case Delete(names):
                 await store.delete([keys.key(name) for name in names])
                 return Deleted(names)
+
+    async def has_successor(self) -> bool:
+        """Whether the bucket has a claim or manifest of a higher epoch. Raises ObjectStoreError."""
+        names = await self._list(MANIFESTS, self._keys.after_epoch(self._leader_epoch))
+        return shows_successor(names, self._leader_epoch)
 
     async def _list(self, below: str, after: str = "") -> tuple[Name, ...]:
         keys = self._keys

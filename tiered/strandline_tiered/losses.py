@@ -1,4 +1,4 @@
-"""Finds records whose objects a manifest references but a lifecycle rule or a user has deleted.
+"""Describes records whose objects are missing or damaged, and of which no replica has a copy (design 7.8).
 
 A loss triggers no automatic action, because a missing object never implies a deletion (design invariant 5). Readers get
 an error, and an administrator can either restore the objects or delete the records.
@@ -6,36 +6,39 @@ an error, and an administrator can either restore the objects or delete the reco
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
-
-from strandline_tiered.keys import Name, PartitionKeys
-from strandline_tiered.manifest import Part
 
 
 class Loss(NamedTuple):
-    """The lost records [start_offset, end_offset). They were in `objects` objects, the first of which is `key`."""
+    """The lost records [start_offset, end_offset). They were in `objects` objects, the first of which is `key`.
+
+    `problem` says how the object is damaged. It is empty if the objects are missing.
+    """
 
     start_offset: int
     end_offset: int
     key: str
     objects: int
+    problem: str = ""
+
+    @property
+    def cause(self) -> str:
+        """A clause that names the objects and what happened to them."""
+        if self.problem:
+            return f"{self.key} is damaged ({self.problem})"
+        return f"{self.key} {f'and {self.objects - 1} more are' if self.objects > 1 else 'is'} gone"
 
 
-def losses_of(parts: Iterable[Part], names: Collection[Name], keys: PartitionKeys) -> tuple[Loss, ...]:
-    """Return the ranges of `parts` that are missing from the partition's listing, with adjacent ranges merged.
-
-    Parts with an `origin` are skipped, because they are stored under another prefix.
-    """
+def merged(losses: Iterable[Loss]) -> tuple[Loss, ...]:
+    """Return sorted losses with the adjacent ranges of missing objects merged."""
     found: list[Loss] = []
-    for part in parts:
-        if part.origin or part.name in names:
-            continue
-        if found and found[-1].end_offset == part.start_offset:
+    for loss in losses:
+        if found and found[-1].end_offset == loss.start_offset and not (loss.problem or found[-1].problem):
             last = found.pop()
-            found.append(last._replace(end_offset=part.end_offset, objects=last.objects + 1))
+            found.append(last._replace(end_offset=loss.end_offset, objects=last.objects + loss.objects))
         else:
-            found.append(Loss(part.start_offset, part.end_offset, part.key(keys), 1))
+            found.append(loss)
     return tuple(found)
 
 

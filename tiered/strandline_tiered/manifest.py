@@ -8,9 +8,9 @@ end offset or at the log start, whichever is higher (`upload_from`).
 A segment that straddles the manifest's end offset is uploaded whole, and its entry is clipped. Its `start_offset` is
 then above `base_offset`, and `start_position` locates its records in the object.
 
-A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Replaced`, `Spilled` and `Unspilled` record completed
-bucket operations. The other events define what readers will see in the next manifest. Parts below the log start are
-invisible to readers, but remain until `EntriesRemoved`.
+A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Replaced`, `Mended`, `Spilled` and `Unspilled`
+record completed bucket operations. The other events define what readers will see in the next manifest. Parts below the
+log start are invisible to readers, but remain until `EntriesRemoved`.
 
 `remote_retention` expires entries oldest first and stops at the first part that must be kept. It counts the manifest's
 parts and the local bytes after its end offset. Pending, failed and unpublished uploads are not counted (KAFKA-17062).
@@ -289,6 +289,14 @@ class Replaced:
 
 
 @dataclass(frozen=True, slots=True)
+class Mended:
+    """`parts` replace the part `old`, whose object is unusable. They hold the same records above the log start."""
+
+    old: Part
+    parts: tuple[Part, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class PolicyChanged:
     """The topic's cleanup policy has gained or lost `compact`."""
 
@@ -331,7 +339,15 @@ class Stamped:
 
 
 Event: TypeAlias = (
-    Uploaded | Replaced | PolicyChanged | LogStartRaised | EntriesRemoved | Spilled | Unspilled | Stamped
+    Uploaded
+    | Replaced
+    | Mended
+    | PolicyChanged
+    | LogStartRaised
+    | EntriesRemoved
+    | Spilled
+    | Unspilled
+    | Stamped
 )
 
 
@@ -346,6 +362,8 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
             return _uploaded(manifest, event)
         case Replaced():
             return _replaced(manifest, event)
+        case Mended():
+            return _mended(manifest, event)
         case PolicyChanged(compacted):
             return replace(manifest, compacted=compacted, copied_at_ms=0)
         case LogStartRaised(log_start):
@@ -396,6 +414,16 @@ def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
         epochs=extended(manifest.epochs, event.epochs, end),
         copied_at_ms=manifest.copied_at_ms if copied_at_ms is None else copied_at_ms,
     )
+
+
+def _mended(manifest: Manifest, event: Mended) -> Manifest:
+    old, new, at = event.old, event.parts, manifest.parts.index(event.old)
+    if not old.start_offset <= new[0].start_offset <= max(old.start_offset, manifest.log_start):
+        raise ValueError(f"{new[0].name} does not begin where {old.name} does")
+    if new[-1].end_offset != old.end_offset:
+        raise ValueError(f"{new[-1].name} does not end where {old.name} does")
+    check_sequence(new, manifest.log_start)
+    return replace(manifest, parts=(*manifest.parts[:at], *new, *manifest.parts[at + 1 :]))
 
 
 def parts_above(manifest: Manifest, offset: int) -> tuple[Part, ...]:

@@ -40,7 +40,9 @@ from strandline_tiered.manifest import (
     Entry,
     LogStartRaised,
     Manifest,
+    Mended,
     PageRef,
+    Part,
     PolicyChanged,
     Replaced,
     Spilled,
@@ -67,6 +69,8 @@ from strandline_tiered.protocol_messages import (
     Listed,
     ListManifests,
     ManifestRead,
+    ManifestRebuilt,
+    MetadataLost,
     NotFound,
     PageNeeded,
     PageRead,
@@ -79,6 +83,9 @@ from strandline_tiered.protocol_messages import (
     ReadManifest,
     ReadPage,
     Release,
+    Repair,
+    RepairDue,
+    Repaired,
     Report,
     ResetLocalLog,
     RewriteDue,
@@ -111,6 +118,7 @@ class ArchiverPhase(Enum):
     any phase except STUCK --a claim or manifest of a higher epoch--> SUPERSEDED
     LOADING --the manifest is corrupt or contradicts the local log--> STUCK
     STUCK --an administrator deletes all records that are not in the local log--> LISTING
+    STUCK --the manifest is rebuilt from the segment objects--> READY
 
     A leader with a complete compacted log uploads a new copy instead of becoming STUCK.
     """
@@ -181,7 +189,9 @@ class ArchiverState:
     - `sequence`: the highest sequence used so far.
     - `append`, `rewrite`: the replacements in progress. `retired_pages`: replaced pages whose entries are being read.
     - `garbage`, `condemned`, `deleting`: objects that await a confirmation, may be deleted, or are being deleted.
-    - `problem`: why the archiver is stuck.
+    - `repairing`: the part whose unusable objects are being replaced.
+    - `is_final_copy`: the topic is no longer compacted, and the rewrite in progress began after that change.
+    - `problem`: why the archiver is stuck. `rebuild_from`: the log start of a manifest that may be rebuilt instead.
     - `abandoned_below`: the offset below which an administrator deleted the records while the archiver was stuck.
     """
 
@@ -209,7 +219,10 @@ class ArchiverState:
     garbage: tuple[Garbage, ...] = ()
     condemned: tuple[Name, ...] = ()
     deleting: tuple[Name, ...] = ()
+    repairing: Part | None = None
+    is_final_copy: bool = False
     problem: str = ""
+    rebuild_from: int | None = None
     abandoned_below: int = 0
 
     @property
@@ -292,7 +305,11 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
     if state.phase in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK):
         if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
             return _abandon_records(state, event.log_start, context)
+        if state.rebuild_from is not None and isinstance(event, ManifestRebuilt):
+            return _rebuilt(state, event.manifest, context)
         return state, ()
+    if isinstance(event, RepairDue | Repaired | MetadataLost):
+        return _handle_damage(state, event, context)
     match event:
         case Stored(PutClaim()) if state.phase is ArchiverPhase.CLAIMING:
             return replace(state, phase=ArchiverPhase.LISTING), (ListManifests(),)
@@ -336,7 +353,7 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case PageRead(page, entries):
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
-            # Retention cannot proceed in this epoch, but all other work continues.
+            # Retention cannot proceed until the page is repaired, but all other work continues.
             return replace(state, problem=f"{page.name} is missing from the bucket"), (
                 Report(f"{page.name} is missing from the bucket"),
             )
@@ -350,6 +367,39 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _failed(state, effect)
         case _:  # LogChanged, and stale results
             return state, ()
+
+
+def _handle_damage(
+    state: ArchiverState, event: RepairDue | Repaired | MetadataLost, context: Context
+) -> Step:
+    if state.draft is None or not state.may_write:
+        return state, ()
+    match event:
+        case MetadataLost(ClaimName() as claim):
+            return state, (PutClaim(claim),)
+        case MetadataLost():
+            return replace(state, is_dirty=True), ()
+        case RepairDue(part):
+            # A page that is being stored would bring the old entry back.
+            if state.repairing is not None or state.is_spilling or part not in state.draft.parts:
+                return state, ()
+            return replace(state, repairing=part), (Repair(part),)
+        case Repaired(Repair(old), parts, obsolete):
+            state = replace(state, repairing=None)
+            assert state.draft is not None
+            if old not in state.draft.parts:
+                return (
+                    state,
+                    (),
+                )  # retention or a rewrite has removed the part, and a scrub collects the new objects
+            state = replace(
+                state,
+                draft=apply(state.draft, Mended(old, parts)),
+                is_dirty=True,
+                is_unspilling=state.is_unspilling and old != state.draft.parts[0],
+                problem="",
+            )
+            return _remove_expired_entries(_with_garbage(state, obsolete, context.rules), context), ()
 
 
 def _failed(state: ArchiverState, effect: Effect) -> Step:
@@ -366,6 +416,8 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
             return _with_replacement(state, idle, is_rewrite=is_rewrite), ()
         case PutManifest(manifest) if manifest == state.writing:
             return replace(state, writing=None, is_dirty=True), ()
+        case Repair():
+            return replace(state, repairing=None), ()
         case CheckSuccessor():
             return replace(state, confirming=None), ()
         case PutPage():
@@ -413,7 +465,7 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
             else "the bucket has no records"
         )
         problem = f"{ends}, the local log begins at {local.start_offset}"
-        return _stuck(state, problem)
+        return _stuck(_allow_rebuild(state, max(manifest.log_start, log_start), local), problem)
     agreed = min(manifest.end_offset, local.end_offset)
     if local.start_offset < manifest.end_offset and manifest.epochs:
         agreed = divergence_offset(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
@@ -477,7 +529,8 @@ def _abandon_records(state: ArchiverState, log_start: int, context: Context) -> 
     log_start = min(log_start, context.local.high_watermark)
     if not state.may_write or log_start <= state.abandoned_below or log_start < context.local.start_offset:
         return state, ()
-    state = replace(state, phase=ArchiverPhase.LISTING, abandoned_below=log_start, loading=None, problem="")
+    state = replace(state, phase=ArchiverPhase.LISTING, abandoned_below=log_start, loading=None)
+    state = replace(state, problem="", rebuild_from=None)
     return state, (ListManifests(),)
 
 
@@ -491,14 +544,43 @@ def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: 
         return _loaded(state, empty, context)
     if context.local.is_whole_compacted_log and not is_newer and not state.recovering:
         return _start_new_copy(state, problem, context)
+    if not is_newer:
+        state = _allow_rebuild(state, max(context.local.log_start, state.abandoned_below), context.local)
     return _stuck(state, problem)
 
 
+def _allow_rebuild(state: ArchiverState, log_start: int, local: LocalLog) -> ArchiverState:
+    """Allow a rebuild of the manifest if the leader's epochs are authoritative and no record was ever compacted."""
+    is_allowed = state.may_write and not state.recovering and local.compaction.superseded_below <= log_start
+    return replace(state, rebuild_from=log_start if is_allowed else None)
+
+
+def _rebuilt(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
+    """Continue from a rebuilt manifest if the local log continues it, and stay stuck otherwise."""
+    state = replace(state, rebuild_from=None)
+    if context.local.start_offset > manifest.upload_from:
+        return state, ()
+    state, effects = _loaded(replace(state, problem=""), manifest, context)
+    return replace(state, is_dirty=True), effects
+
+
 def _record_policy(state: ArchiverState, context: Context) -> Step:
-    """Record in the draft whether the topic is compacted."""
-    draft, is_compacted = state.draft, context.local.is_compacted
+    """Record in the draft whether the topic is compacted.
+
+    A copy may hold records that the cleaner has removed, and consumers would read them again once the log is offloaded.
+    The draft therefore stays marked after `compact` is removed, until a rewrite has replaced the whole copy.
+    """
+    draft, local = state.draft, context.local
     assert draft is not None
+    is_compacted = local.is_compacted
+    if is_compacted and state.is_final_copy:
+        state = replace(state, is_final_copy=False)
     if draft.compacted == is_compacted or (is_compacted and not context.may_mark_compacted):
+        return state, ()
+    first = rewrite_starts(draft, local.start_offset, 0)[0]
+    if not is_compacted and first < min(draft.end_offset, local.compaction.superseded_below):
+        if state.rewrite is None and not state.is_spilling:
+            state = replace(state, rewrite=Replacement(first, is_whole=True), is_final_copy=True)
         return state, ()
     is_dirty = state.is_dirty or bool(draft.parts)
     return replace(state, draft=apply(draft, PolicyChanged(is_compacted)), is_dirty=is_dirty), ()
@@ -567,7 +649,7 @@ def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
 
 def _needs_replacements(draft: Manifest, local: LocalLog) -> bool:
     """Whether the cleaner may change, or has changed, the records that are not uploaded yet."""
-    return local.is_compacted or max(local.compaction[:2]) > draft.upload_from
+    return local.is_compacted or draft.compacted or max(local.compaction[:2]) > draft.upload_from
 
 
 def _replacement_of(state: ArchiverState, effect: UploadRange) -> Replacement:
@@ -577,7 +659,9 @@ def _replacement_of(state: ArchiverState, effect: UploadRange) -> Replacement:
 
 
 def _with_replacement(state: ArchiverState, new: Replacement | None, *, is_rewrite: bool) -> ArchiverState:
-    return replace(state, rewrite=new) if is_rewrite else replace(state, append=new)
+    if not is_rewrite:
+        return replace(state, append=new)
+    return replace(state, rewrite=new, is_final_copy=state.is_final_copy and new is not None)
 
 
 def _with_range(state: ArchiverState, event: RangeUploaded, rules: Rules) -> ArchiverState:
@@ -614,6 +698,9 @@ def _absorb_replacements(state: ArchiverState, context: Context) -> Step:
             state = _with_garbage(state, [entry.name for entry in replacement.entries], context.rules)
         elif replacement.is_complete(draft, context.rules):
             state, more = _replace_suffix(state, replacement, context)
+            if is_rewrite and state.is_final_copy:
+                assert state.draft is not None
+                state = replace(state, draft=apply(state.draft, PolicyChanged(compacted=False)))
             effects += more
         else:
             continue
@@ -714,7 +801,7 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     if draft.parts and draft.parts[0].start_offset < draft.log_start:
         state, effects = _need_page(state)
     # A new page could contain the offset at which the rewrite starts.
-    may_spill = not state.is_spilling and state.rewrite is None
+    may_spill = not state.is_spilling and state.rewrite is None and state.repairing is None
     entries = spillable(draft, context.tail_entries, context.page_entries) if may_spill else ()
     return (replace(state, is_spilling=True), (*effects, PutPage(entries))) if entries else (state, effects)
 
@@ -868,7 +955,7 @@ def uncollected(
 
 def _is_settled(state: ArchiverState) -> bool:
     """Whether the confirmed manifest references every object that this leader has stored and may still publish."""
-    is_storing = bool(state.uploads or state.append or state.rewrite or state.is_spilling)
+    is_storing = bool(state.uploads or state.append or state.rewrite or state.is_spilling or state.repairing)
     is_confirmed = state.confirmed is not None and state.confirmed.name.sequence == state.sequence
     return is_confirmed and not is_storing and not state.is_dirty
 

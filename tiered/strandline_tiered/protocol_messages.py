@@ -1,9 +1,9 @@
 """The effects that the tiering protocol requests, and the events that it receives.
 
 The archiver executes effects in order, unless an effect states otherwise, and reports one event for each. On success the
-event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `RangeUploaded`, `PageStored` or `Deleted`.
-Otherwise it is `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still do so. The
-archiver delays `Failed` with a jittered backoff, and the protocol then repeats the effect if it is still needed.
+event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `RangeUploaded`, `PageStored`, `Repaired`
+or `Deleted`. Otherwise it is `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still
+do so. The archiver delays `Failed` with a jittered backoff, and the protocol then repeats the effect if it is still needed.
 `Release`, `ResetLocalLog` and `Report` produce no event.
 """
 
@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeAlias
 
 from strandline_tiered.epochs import History
 from strandline_tiered.keys import ClaimName, ManifestName, Name
-from strandline_tiered.manifest import Entry, Manifest, PageRef
+from strandline_tiered.manifest import Entry, Manifest, PageRef, Part
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +96,13 @@ class UploadRange:
 
 
 @dataclass(frozen=True, slots=True)
+class Repair:
+    """Store new objects for those of a part that are missing or damaged."""
+
+    part: Part
+
+
+@dataclass(frozen=True, slots=True)
 class PutPage:
     """Store a page of these entries under a new name."""
 
@@ -160,6 +167,7 @@ Effect: TypeAlias = (
     | ResetLocalLog
     | Upload
     | UploadRange
+    | Repair
     | PutPage
     | ReadPage
     | PutManifest
@@ -205,6 +213,36 @@ class RewriteDue:
     """The bucket's copy of a compacted log should be replaced, from `start_offset` or an earlier offset on."""
 
     start_offset: int
+
+
+@dataclass(frozen=True, slots=True)
+class RepairDue:
+    """A part of the draft, or an entry of that page, has an unusable object. The caller repeats it if it is ignored."""
+
+    part: Part
+
+
+@dataclass(frozen=True, slots=True)
+class Repaired:
+    """`parts` are in the bucket and cover the records of the effect's part. They do not need the `obsolete` objects."""
+
+    effect: Repair
+    parts: tuple[Part, ...]
+    obsolete: tuple[Name, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class MetadataLost:
+    """The leader's claim or its newest manifest is missing or damaged."""
+
+    name: ClaimName | ManifestName
+
+
+@dataclass(frozen=True, slots=True)
+class ManifestRebuilt:
+    """A stuck leader has rebuilt the manifest from the segment objects."""
+
+    manifest: Manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,6 +339,10 @@ Event: TypeAlias = (
     | PageNeeded
     | ScrubDue
     | RewriteDue
+    | RepairDue
+    | Repaired
+    | MetadataLost
+    | ManifestRebuilt
     | Stored
     | Listed
     | ManifestRead

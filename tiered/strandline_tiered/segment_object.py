@@ -203,6 +203,12 @@ class Footer:
     block_bytes: int
     section_ranges: tuple[tuple[int, int, int], ...]
 
+    @property
+    def has_aborted(self) -> bool:
+        """Whether any aborted transaction overlaps the segment."""
+        start, end, _ = self.section_ranges[3]
+        return end > start
+
 
 def parse_footer(data: Buffer, object_bytes: int) -> Footer:
     """Parse the footer from at least the last FOOTER_BYTES of an object. Raises FormatError."""

@@ -248,7 +248,6 @@ class Verifier:
 
 READ_BYTES = 4 << 20
 """Number of log bytes that a deep check reads at a time."""
-_ABORTED = 3
 
 
 class WrongIndex(FormatError):  # noqa: N818 - names what was found
@@ -280,7 +279,6 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
     owner = keys if not entry.origin else parse_partition_prefix(entry.origin)
     assert owner is not None, "decoded manifests have origins that parse"
     info = footer.info
-    start, end, _ = footer.section_ranges[_ABORTED]
     for what, theirs, ours in (
         ("topic id", info.topic_id, owner.topic_id),
         ("partition", info.partition, owner.partition),
@@ -291,7 +289,7 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("first timestamp", info.base_timestamp, entry.base_timestamp),
         ("largest timestamp", info.max_timestamp, entry.max_timestamp),
         ("bytes of log", footer.log_bytes, entry.log_bytes),
-        ("aborted transactions", end > start, entry.has_aborted_transactions),
+        ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
     ):
         if theirs != ours:
             yield f"its {what}: {theirs} in the footer, {ours} in the manifest"

@@ -22,7 +22,7 @@ from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.topics import MAX_NAME_LENGTH
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
-from strandline_broker.wire.fetch import NEVER_COMPACTED, encode_fetch_response
+from strandline_broker.wire.fetch import NEVER_COMPACTED, NO_GUARD, encode_fetch_response
 
 if TYPE_CHECKING:
     import random
@@ -72,6 +72,7 @@ class FetchTarget:
         "name",
         "sent_age_offset",
         "sent_compaction",
+        "sent_guard",
         "sent_high_watermark",
         "sent_start_offset",
         "sent_tiered_through",
@@ -81,6 +82,7 @@ class FetchTarget:
         self.key = key
         self.sent_age_offset = -1
         self.sent_compaction = NEVER_COMPACTED
+        self.sent_guard = NO_GUARD
         self.sent_high_watermark = -1
         self.sent_start_offset = -1
         self.sent_tiered_through = -1
@@ -304,7 +306,7 @@ def _remember_tags(target: FetchTarget, row: Row) -> None:
     """Record the tagged fields that only followers receive."""
     tier = cast("TierUpdate | None", row[_ROW_TIER])
     if tier is not None:
-        target.sent_tiered_through = tier.tiered_through
+        target.sent_tiered_through, target.sent_guard = tier.tiered_through, tier.guard
         target.sent_age_offset = tier.ages[-1].offset if tier.ages else -1
     compaction = cast("CompactionOffsets | None", row[_ROW_COMPACTION])
     if compaction is not None:

@@ -527,6 +527,14 @@ def renew_epoch(
     )
 
 
+def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules = RULES) -> PartitionState:
+    """Return the partition led by a live ISR member that is not draining, or the same state for any other broker."""
+    for broker in _candidates(state, state.isr, live, rules):
+        if broker.broker_id == successor and not broker.draining:
+            return _led_by(state, broker, rules)
+    return state
+
+
 def _ref(broker: BrokerIdentity) -> ReplicaRef:
     return ReplicaRef(broker.broker_id, broker.generation)
 

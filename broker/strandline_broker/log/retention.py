@@ -51,7 +51,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
     """
     if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
         return 0
-    count = obsolete_segments(log, now_ms, high_watermark)
+    count = _checked_segments(log, obsolete_segments(log, now_ms, high_watermark))
     if count == 0:
         return 0
     if count == len(log.segments) and not log.roll(now_ms):
@@ -90,6 +90,22 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
     return count
 
 
+def _checked_segments(log: Log, count: int) -> int:
+    """Limit `count` to the segments whose objects the leader has checked once more, and request the check of the others."""
+    tier = log.tier
+    if tier is None or count == 0:
+        return count
+    end = log.segments[count].base_offset if count < len(log.segments) else log.end_offset
+    checked, removed_below = tier.guard.checked_through, log.compaction.offsets.removed_below
+    if tier.log_start < end < removed_below:
+        # See `_without_splitting_removals`.
+        end = max(end, min(log.segments[log.segment_of(removed_below - 1)].next_offset, tier.tiered_through))
+    if end <= max(checked, tier.log_start):
+        return count
+    tier.wanted_check = end
+    return min(count, log.segment_of(max(checked if checked >= removed_below else 0, tier.log_start)))
+
+
 def _ages_from(log: Log, index: int) -> int:
     """Return the time (ms) that a segment's age counts from."""
     timestamp = log.segments[index].age_timestamp
@@ -107,7 +123,7 @@ def _without_splitting_removals(log: Log, count: int) -> int:
     if tier is None or not tier.log_start < log.segments[count].base_offset < removed_below:
         return count
     last = log.segment_of(removed_below - 1)
-    return last + 1 if _is_released(log, last, tier.tiered_through) else log.segment_of(tier.log_start)
+    return last + 1 if _is_released(log, last, tier.deletable_end) else log.segment_of(tier.log_start)
 
 
 def _remove_first(log: Log, count: int) -> int:

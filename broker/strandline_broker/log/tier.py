@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING
 from strandline_broker.log.checkpoints import encode_single_offset
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import TIER_LOG_START
+from strandline_broker.wire.fetch import NO_GUARD
 
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
+    from strandline_broker.wire.fetch import DeletionGuard
 
 
 class LogTier:
@@ -29,11 +31,14 @@ class LogTier:
     __slots__ = (
         "_disk",
         "_path",
+        "guard",
+        "held_from",
         "log_start",
         "stored_start",
         "sweep_at_ms",
         "swept_through",
         "tiered_through",
+        "wanted_check",
         "wanted_start",
     )
 
@@ -45,6 +50,11 @@ class LogTier:
         self.stored_start = log_start if is_stored else -1
         self.log_start = log_start
         self.tiered_through = 0
+        self.guard = NO_GUARD
+        self.held_from = LONG_MAX
+        """The start of the first hold of which this log has records."""
+        self.wanted_check = 0
+        """The offset up to which local retention would delete if the guard allowed it."""
         # How far `retention.delete_released` last checked, and when the next local segment expires.
         self.swept_through = 0
         self.sweep_at_ms = LONG_MAX
@@ -63,12 +73,19 @@ class LogTier:
         """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""
         self.tiered_through = max(self.tiered_through, offset)
 
+    def set_guard(self, guard: DeletionGuard, local_start: int) -> None:
+        """Apply the leader's limits on local deletion."""
+        if guard != self.guard:
+            self.sweep_at_ms = 0
+        self.guard = guard
+        self.held_from = min((start for start, end in guard.holds if end > local_start), default=LONG_MAX)
+
     def withdraw_release(self) -> None:
         """Keep all remaining local segments, because the topic has become compacted (design section 7.5)."""
-        self.tiered_through = self.swept_through = 0
+        self.tiered_through = self.swept_through = self.wanted_check = 0
         self.sweep_at_ms = LONG_MAX
 
     @property
     def deletable_end(self) -> int:
         """The offset below which local segments may be deleted, because they are tiered or below the log start."""
-        return max(self.tiered_through, self.log_start)
+        return max(min(self.tiered_through, self.held_from), self.log_start)

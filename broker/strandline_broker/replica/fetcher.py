@@ -281,6 +281,8 @@ class LeaderFetcher:
         # Partitions that the next incremental request must update or forget.
         self._changed: dict[FetchKey, None] = {}
         self._dropped: dict[FetchKey, None] = {}
+        # The partitions whose leader looks for a copy of records that the bucket has lost.
+        self._holding: dict[FetchKey, None] = {}
         self._delayed: dict[FetchKey, None] = {}
         self._unsynced: dict[FetchKey, None] = {}
         # Unsynced partitions that are left out of fetches until their sync completes.
@@ -373,6 +375,14 @@ class LeaderFetcher:
         except TimeoutError:
             pass
 
+    def _local_starts(self) -> list[tuple[bytes, int, int]]:
+        """Return the local start of each partition that has holds, and forget the other partitions."""
+        partitions = {key: self._followed[key].partition for key in self._holding if key in self._followed}
+        self._holding = {
+            key: None for key, held in partitions.items() if held.tier is not None and held.tier.guard.holds
+        }
+        return [(*key, partitions[key].log.start_offset) for key in self._holding]
+
     async def _round(self, connection: PeerConnection) -> None:
         await self._until_durable()
         wait_ms = self._resume_delayed()
@@ -397,6 +407,7 @@ class LeaderFetcher:
             session_epoch=session_epoch,
             topics=topics,
             forgotten=forgotten,
+            local_starts=self._local_starts() if self._holding else (),
         )
         sent_at = self._clock.monotonic()
         response_body = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)
@@ -573,6 +584,8 @@ class LeaderFetcher:
                     # Date the reported ages from the request, so that a delayed response cannot make records look younger.
                     elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
                     partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
+                    if row.tier.guard.holds:
+                        self._holding[followed.key] = None
                 if len(row.records):
                     if not partition.log.active.size and self._restart_at_first_batch(followed, row):
                         return

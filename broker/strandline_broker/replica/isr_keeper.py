@@ -35,6 +35,7 @@ from strandline_broker.cluster.store import Conflict, Invalid, NotFound, StoreEr
 from strandline_broker.cluster.transitions import (
     depose,
     grow_isr,
+    hand_over,
     recovered,
     removable_followers,
     renew_epoch,
@@ -267,6 +268,8 @@ class IsrKeeper:
                 above=renewal.above,
                 recovering=renewal.recovering,
             )
+        if new is state and partition.tier is not None and partition.tier.successor is not None:
+            new = hand_over(state, partition.tier.successor, live=live)
         if new is state or not leadership.attempt(new):
             return None
         return slice_, new

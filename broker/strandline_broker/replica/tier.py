@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.wire.fetch import TierUpdate
+from strandline_broker.wire.fetch import NO_GUARD, TierUpdate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.tier import LogTier
     from strandline_broker.replica.remote import RemoteLog
-    from strandline_broker.wire.fetch import TierStart
+    from strandline_broker.wire.fetch import DeletionGuard, TierStart
 
 
 class Renewal(NamedTuple):
@@ -35,6 +35,7 @@ class PartitionTier:
         "_deferred_log_start",
         "_log",
         "_moved",
+        "follower_starts",
         "frozen_at",
         "lost_until",
         "on_log_start_requested",
@@ -44,6 +45,7 @@ class PartitionTier:
         "renewal",
         "segment_key",
         "start",
+        "successor",
         "wanted_log_start",
     )
 
@@ -76,6 +78,10 @@ class PartitionTier:
         """While leading: returns the offset from which uploads still need the tombstones and markers."""
         self.renewal: Renewal | None = None
         """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
+        self.follower_starts: dict[int, int] = {}
+        """While leading: the local start of each follower that has reported it, which followers do during a hold."""
+        self.successor: int | None = None
+        """While leading: a follower that should lead, because it has records that the bucket and this leader lack."""
 
     @property
     def _bounds(self) -> LogTier:
@@ -124,16 +130,19 @@ class PartitionTier:
         self.on_new_replica = None
         self.removal_limit = None
         self.renewal = None
+        self.follower_starts = {}
+        self.successor = None
 
-    def authorize(self, offset: int, segment_key: str) -> None:
+    def authorize(self, offset: int, segment_key: str, *, is_copy: bool = False) -> None:
         """Allow replicas to delete local records below `offset`, after this leader has written and checked its manifest.
 
         `segment_key` is the segment object that ends at `offset`. New replicas read their initial state from it.
+        `is_copy` means that the manifest is that of a compacted log, which is never offloaded.
         """
         assert self.remote is not None, "the manifest must be loaded first"
         assert offset <= self.remote.end_offset, "the offset must not exceed the manifest's end"
         self._log.append_times.note_uploaded(offset)
-        if offset >= self.tiered_through and self._may_offload(offset):
+        if offset >= self.tiered_through and not is_copy and self._may_offload(offset):
             self._bounds.raise_tiered_through(offset)
             self.segment_key = segment_key
             self._moved()
@@ -145,6 +154,7 @@ class PartitionTier:
     def learn(self, update: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
         uploaded_end = update.tiered_through
+        self._bounds.set_guard(update.guard, self._log.start_offset)
         if not self._log.config.compact:
             self._bounds.raise_tiered_through(update.tiered_through)
         elif update.ages:
@@ -158,7 +168,7 @@ class PartitionTier:
     def follower_update(self) -> TierUpdate:
         """The tier state to send to followers."""
         segment_key = self.segment_key if self.tiered_through else ""
-        return TierUpdate(self.tiered_through, self._log.start_offset, segment_key)
+        return TierUpdate(self.tiered_through, self._log.start_offset, segment_key, guard=self.guard)
 
     @property
     def restart_update(self) -> TierUpdate:
@@ -208,6 +218,43 @@ class PartitionTier:
         if fetch_offset >= end or log.segment_of(fetch_offset) == log.segment_of(end):
             return False
         return is_added or end - fetch_offset > fetch_offset - log.start_offset
+
+    # -- guarding local copies (design section 7.8) --------------------------------------------------------------------
+
+    @property
+    def guard(self) -> DeletionGuard:
+        """The limits on local deletion. A new leader starts with those that it received as a follower."""
+        return self._bounds.guard
+
+    @property
+    def wanted_check(self) -> int:
+        """The offset up to which the leader must check objects so that replicas can delete their copies, or 0.
+
+        It includes the records that only followers still have.
+        """
+        bounds = self._bounds
+        wanted = max(bounds.wanted_check, min(self._log.start_offset, bounds.tiered_through))
+        return wanted if wanted > max(bounds.guard.checked_through, bounds.log_start) else 0
+
+    def require_checks(self) -> None:
+        """On a new leader, make local retention wait for its checks, unless it continues those of its predecessor."""
+        if self.guard.checked_through == NO_GUARD.checked_through:
+            self._set_guard(self.guard._replace(checked_through=self._log.start_offset))
+
+    def note_checked(self, offset: int) -> None:
+        """On the leader, let local retention delete the records below `offset` on every replica."""
+        self._set_guard(self.guard._replace(checked_through=max(offset, self.guard.checked_through)))
+
+    def hold(self, ranges: tuple[tuple[int, int], ...]) -> None:
+        """On the leader, make every replica keep the records of exactly these ranges."""
+        if not ranges:
+            self.follower_starts.clear()
+        self._set_guard(self.guard._replace(holds=ranges))
+
+    def _set_guard(self, guard: DeletionGuard) -> None:
+        if guard != self.guard:
+            self._bounds.set_guard(guard, self._log.start_offset)
+            self._moved()
 
     # -- the log start -------------------------------------------------------------------------------------------------
 

@@ -18,43 +18,54 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.problems import Kind, Problems, Tier
 from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.replica.partition import Recovery
-from strandline_broker.replica.remote import RemoteError
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
+from strandline_broker.tiering.repair import BucketRepair
+from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
 from strandline_broker.wire.fetch import TierStart
-from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import ClaimName, ManifestName
-from strandline_tiered.losses import above, losses_of, readable_from
-from strandline_tiered.manifest import Entry, PageRef
+from strandline_tiered.manifest import Entry
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.point_pins import Pins
 from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, begin, may_append, step
 from strandline_tiered.protocol_messages import (
+    Damaged,
+    Delete,
     Deleted,
     Event,
     Failed,
     ListAll,
     Listed,
     LogChanged,
+    ManifestRebuilt,
+    MetadataLost,
+    NotFound,
     PageNeeded,
+    PutClaim,
+    PutManifest,
     RaiseLogStart,
+    ReadPage,
     Release,
+    Repair,
+    RepairDue,
     Report,
     ResetLocalLog,
     RewriteDue,
     ScrubDue,
     SealedSegment,
     SegmentUploaded,
+    Stored,
     Upload,
     UploadRange,
 )
-from strandline_tiered.protocol_rules import RULES
-from strandline_tiered.replacement import rewrite_starts
+from strandline_tiered.rebuild import rebuild_manifest
 
 if TYPE_CHECKING:
     import random
@@ -66,9 +77,10 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
     from strandline_broker.tiering.uploader import SegmentUploader
     from strandline_tiered.effects import BucketEffects
+    from strandline_tiered.epochs import History
     from strandline_tiered.keys import Name, PartitionKeys
     from strandline_tiered.losses import Loss
-    from strandline_tiered.manifest import Manifest, Part
+    from strandline_tiered.manifest import Manifest
     from strandline_tiered.protocol import ArchiverState
     from strandline_tiered.protocol_messages import Effect
 
@@ -76,11 +88,8 @@ logger = logging.getLogger(__name__)
 
 FIRST_RETRY_S = 0.2
 LONGEST_RETRY_S = 30.0
-MAX_LOGGED_LOSSES = 3
-LOSSES_INTERVAL_S = 30.0
-"""Minimum interval between listings that search for lost objects."""
-LOSSES_RECHECK_S = 300.0
-"""Additional delay before checking whether lost objects have been restored."""
+REPORT_AFTER_S = 10.0
+"""How long an upload or a recovery must keep failing before the status reports it."""
 NEW_REPLICA_WAIT_S = 15.0
 """Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
@@ -92,12 +101,21 @@ MAX_START_BYTES = 1 << 20
 KEEP_TOMBSTONES_S = 30.0
 """How long the cleaner keeps tombstones for uploads while requests to the bucket fail."""
 _POLL_INTERVAL_S = 0.05
-_DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue, RewriteDue)
+_UPKEEP = (Delete, ListAll, ReadPage, Repair)
+"""Effects whose failure does not keep new records from reaching the bucket."""
+_SKIP_DAMAGE = (
+    "put back a good copy of the object, "
+    "or set unclean.leader.election.enable=true on the topic to skip the damaged records"
+)
+_DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue, RewriteDue, RepairDue)
 """Events that may be dropped during a log reset, because they are generated again later."""
 
 
 class Archiver:
-    """Executes the tiering protocol's effects for one partition and epoch. `state` is public for reporting."""
+    """Executes the tiering protocol's effects for one partition and epoch.
+
+    `state` is public for reporting. `BucketScrub` and `BucketRepair` work with the other public members.
+    """
 
     def __init__(
         self,
@@ -114,22 +132,25 @@ class Archiver:
         max_uploads: int,
         wants_epoch: bool = False,
         protects_compacted: Callable[[], bool] = lambda: True,
+        problems: Problems | None = None,
+        may_lose_records: Callable[[], bool] = lambda: False,
     ) -> None:
         """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
 
         `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
+        `may_lose_records` returns whether the topic has `unclean.leader.election.enable`.
         """
         assert partition.tier is not None, "only tiered partitions are archived"
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
         self.keys = keys
-        self._tier = partition.tier
-        self._bucket = bucket
-        self._uploader = uploader
-        self._reader = reader
+        self.tier = partition.tier
+        self.bucket = bucket
+        self.uploader = uploader
+        self.reader = reader
         self._leadership = partition.leadership
-        self._remote: BucketLog | None = None
-        self._clock = clock
+        self.remote: BucketLog | None = None
+        self.clock = clock
         self._loop = loop
         self._rng = rng
         self._may_write = may_write
@@ -137,8 +158,13 @@ class Archiver:
         self._wants_epoch = wants_epoch
         self._protects_compacted = protects_compacted
         self._failing_since = 0.0
-        # Whether a rewrite has begun since the listing that found `losses`.
-        self._has_rewritten_losses = False
+        self._is_reported = False
+        self._may_lose_records = may_lose_records
+        # The first offset that a download has skipped. Its damaged object must be rewritten.
+        self._skipped_from = LONG_MAX
+        self._id = (keys.topic_id, keys.partition)
+        # Why the claim or the manifest is being written again, until the new one is stored.
+        self._replaced_metadata: dict[type[Name], str] = {}
         self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -158,9 +184,9 @@ class Archiver:
         """Why recovery after an unclean election has not finished."""
         self.failures = 0
         """Number of failed effects, for metrics."""
-        self.losses: tuple[Loss, ...] = ()
-        """Records whose objects the manifest references but the bucket no longer has."""
-        self._next_loss_check_at = 0.0
+        self.problems = problems if problems is not None else Problems(clock.now_ms)
+        self.repair = BucketRepair(self)
+        self._scrub = BucketScrub(self)
         self.has_died = False
         """Whether an unexpected error lost an event that the protocol is waiting for.
 
@@ -188,8 +214,18 @@ class Archiver:
 
     @property
     def is_failing(self) -> bool:
-        """Whether a request to the bucket has failed and waits for its retry."""
-        return bool(self._backoffs)
+        """Whether a request that uploads depend on has failed and waits for its retry."""
+        return any(kind not in _UPKEEP for kind in self._backoffs)
+
+    @property
+    def losses(self) -> tuple[Loss, ...]:
+        """Records whose objects are missing or damaged, and of which no in-sync replica has a copy."""
+        return self.repair.losses
+
+    @property
+    def local_epochs(self) -> History:
+        """The leader epochs of the local log."""
+        return history_of(self.partition.log.epochs.entries)
 
     def begin(self) -> None:
         """Start the protocol by claiming the epoch, even if it is a resumed one."""
@@ -201,9 +237,14 @@ class Archiver:
             may_write=self._may_write,
             recovering=self.partition.recovery is Recovery.LOG,
         )
-        self._tier.on_log_start_requested = self._raise_log_start
-        self._tier.on_new_replica = self._ensure_start_offset
-        self._tier.removal_limit = self._removal_limit
+        self.tier.on_log_start_requested = self._raise_log_start
+        self.tier.on_new_replica = self._ensure_start_offset
+        self.tier.removal_limit = self._removal_limit
+        self.tier.require_checks()
+        # This broker may have led the previous epoch too.
+        self.problems.clear(Kind.UPLOADS_FAILING, self._id)
+        self.problems.clear(Kind.OBJECT_DAMAGED, self._id)
+        self._set_recovery_problem("")
         self._start_effects(effects)
 
     async def close(self) -> None:
@@ -226,8 +267,8 @@ class Archiver:
         if summary != self._log_summary and not log.failed:
             self._log_summary = summary
             self.handle(LogChanged())
-        if self.losses and self._clock.monotonic() >= self._next_loss_check_at + LOSSES_RECHECK_S:
-            self._check_losses()
+        self._scrub.poll()
+        self.repair.poll()
 
     def set_pins(self, pins: Pins) -> None:
         """Replace the pins, and delete the objects that they no longer protect."""
@@ -240,24 +281,19 @@ class Archiver:
         self.handle(ScrubDue())
 
     def check_rewrite(self) -> None:
-        """Start a rewrite of a compacted log if it saves enough space or repairs lost objects. Raises KafkaError."""
-        state, log, now_ms = self.state, self.partition.log, self._clock.now_ms()
+        """Start a rewrite of a compacted log if it saves enough space. Raises KafkaError."""
+        state, log, now_ms = self.state, self.partition.log, self.clock.now_ms()
         draft = state.draft
         if draft is None or not draft.compacted or not self.copies or state.rewrite or state.is_spilling:
             return
         if self.partition.recovery is Recovery.LOG or state.is_dirty or state.writing is not None:
             return
-        first = rewrite_starts(draft, log.start_offset, 0)[0]
-        lost = [loss.start_offset for loss in self.losses if loss.end_offset > first]
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
-        if lost and self._has_rewritten_losses:
-            # Only a new listing can show whether the last rewrite has repaired the losses.
-            self._check_losses()
-        elif lost:
-            self._has_rewritten_losses = True
-            self.handle(RewriteDue(lost[0]))
-        elif inputs != self._rewrite_inputs:
+        if self._skipped_from != LONG_MAX:
+            self._scrub.suspect(self._skipped_from)
+            self._skipped_from = LONG_MAX
+        if inputs != self._rewrite_inputs:
             start = rewrite_start(log, draft, now_ms)
             if start is None:
                 self._rewrite_inputs = inputs
@@ -275,9 +311,7 @@ class Archiver:
     def _removal_limit(self) -> int:
         """Return the offset from which the cleaner must keep tombstones, because their removal would force a rewrite."""
         state = self.state
-        is_failing = (
-            bool(self._backoffs) and self._clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
-        )
+        is_failing = self.is_failing and self.clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
         if not self.copies or is_failing or state.phase in (ArchiverPhase.STUCK, ArchiverPhase.SUPERSEDED):
             return LONG_MAX
         if state.draft is None:
@@ -290,7 +324,7 @@ class Archiver:
         return next_offset if next_offset >= self.partition.log.compaction.offsets.removed_below else 0
 
     def _raise_log_start(self) -> None:
-        self.handle(RaiseLogStart(self._tier.wanted_log_start))
+        self.handle(RaiseLogStart(self.tier.wanted_log_start))
 
     def handle(self, event: Event) -> None:
         """Deliver an event to the protocol and execute the resulting effects.
@@ -298,7 +332,7 @@ class Archiver:
         While the local log is being reset, events are queued, or dropped if they will be generated again. A partition that
         is recovering its log starts serving once the protocol allows appends, after a repair if the log needs one.
         """
-        if self._has_ended:
+        if self.has_ended:
             return
         if self._queued_events is not None:
             if not isinstance(event, _DROPPABLE_EVENTS):
@@ -320,14 +354,18 @@ class Archiver:
             ArchiverPhase.READY,
             ArchiverPhase.STUCK,
         )
-        if began and self._tier.wanted_log_start:
+        if began and self.state.rebuild_from is not None:
+            self.spawn(self._rebuild_manifest(self.state.rebuild_from))
+        if began and self.state.phase is ArchiverPhase.STUCK and self.partition.recovery is Recovery.LOG:
+            self._set_recovery_problem(self.state.problem, since=float("-inf"))
+        if began and self.tier.wanted_log_start:
             self._raise_log_start()
         if self.partition.recovery is Recovery.LOG and may_append(self.state) and not self._is_repairing:
             parts = self.state.published.parts if self.state.published is not None else ()
             log, end = self.partition.log, parts[-1].end_offset if parts else 0
             if log.first_unstable_offset < end or log.end_offset < log.compaction.offsets.compacted_below:
                 self._is_repairing = True
-                self._spawn(self._repair_log(end))
+                self.spawn(self._repair_log(end))
             else:
                 self._serve()
 
@@ -340,13 +378,13 @@ class Archiver:
         log = self.partition.log
         prepare_adoption(log)
         await log.changes.wait()
-        if self._has_ended or log.failed:
+        if self.has_ended or log.failed:
             return
         adopt_incomplete_log(log, self.leader_epoch)
         if log.first_unstable_offset < end:
-            assert self._remote is not None, "the manifest is loaded"
-            await self._end_transactions(self._remote, end)
-        if not self._has_ended:
+            assert self.remote is not None, "the manifest is loaded"
+            await self._end_transactions(self.remote, end)
+        if not self.has_ended:
             self._serve()
 
     async def _end_transactions(self, remote: BucketLog, end: int) -> None:
@@ -356,12 +394,12 @@ class Archiver:
         the end of the last object, is still open, then its marker was lost with the later records. The transaction was
         aborted if that object's index lists it, and committed otherwise.
         """
-        partition = self.partition
+        partition, since = self.partition, self.clock.monotonic()
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         while True:
             try:
                 listed = await remote.aborted_transactions(end - 1)
-                if self._has_ended:
+                if self.has_ended:
                     return
                 # First offsets are not compared, because the cleaner may have removed a transaction's first batches.
                 producer_ids = {
@@ -372,13 +410,15 @@ class Archiver:
                     for producer in partition.producers
                     if producer.producer_id in producer_ids
                 }
-                partition.end_transactions(end, aborted, self._clock.now_ms())
+                partition.end_transactions(end, aborted, self.clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
-                self.problem = f"cannot determine the outcome of open transactions yet: {error}"
+                self._set_recovery_problem(
+                    f"cannot determine the outcome of open transactions yet: {error}", since=since
+                )
                 logger.warning("%r: %s", partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self.problem = ""
+        self._set_recovery_problem("")
 
     def _serve(self) -> None:
         """Finish recovery, because the log now agrees with the bucket."""
@@ -386,6 +426,7 @@ class Archiver:
         logger.info(
             "%r: recovered; the log ends at %d and matches the bucket", partition, partition.log.end_offset
         )
+        self._set_recovery_problem("")
         partition.recovered()
 
     def _request_epoch(self, event: Event) -> None:
@@ -394,15 +435,15 @@ class Archiver:
         If another leader was elected, the cluster store rejects the request. If the bucket shows a higher epoch although
         no other leader was elected, the cluster store was restored from a backup and does not know about that epoch.
         """
-        former = self._tier.renewal
+        former = self.tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
             epochs = [name.leader_epoch for name in event.names if isinstance(name, ClaimName | ManifestName)]
-            self._tier.renewal = Renewal(max(epochs), recovering=True)
+            self.tier.renewal = Renewal(max(epochs), recovering=True)
             logger.warning("%r: the bucket was written in epoch %d", self.partition, max(epochs))
         elif self._wants_epoch and self.state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             # Wait until the bucket has responded, because a new epoch does not help while it is unavailable.
-            self._tier.renewal = Renewal(self.leader_epoch, recovering=False)
-        if self._tier.renewal != former:
+            self.tier.renewal = Renewal(self.leader_epoch, recovering=False)
+        if self.tier.renewal != former:
             self.partition.request_store_update()
 
     @property
@@ -410,18 +451,18 @@ class Archiver:
         return self._queued_events is not None
 
     @property
-    def _has_ended(self) -> bool:
+    def has_ended(self) -> bool:
         """Whether the leadership has ended or the archiver was closed."""
         return self._closed or not self.belongs_to(self.partition)
 
     def _publish_to_readers(self, manifest: Manifest) -> None:
-        if self._remote is None:
-            self._tier.remote = self._remote = self._reader.log_of(self.keys, manifest)
-            self._remote.on_gone = self._check_losses
+        if self.remote is None:
+            self.tier.remote = self.remote = self.reader.log_of(self.keys, manifest)
+            self.remote.on_gone = self._scrub.list_soon
+            self.remote.on_corrupt = self._scrub.suspect
         else:
-            self._remote.manifest = manifest
-        if self.losses:
-            self._set_losses(above(self.losses, manifest.log_start))
+            self.remote.manifest = manifest
+        self.repair.manifest_changed(manifest)
 
     def _context(self) -> Context:
         partition, log = self.partition, self.partition.log
@@ -439,7 +480,7 @@ class Archiver:
             end_offset=log.end_offset,
             high_watermark=partition.high_watermark,
             last_stable_offset=partition.last_stable_offset,
-            epochs=history_of(log.epochs.entries),
+            epochs=self.local_epochs,
             sealed=sealed,
             is_compacted=log.config.compact,
             compaction=compaction_of(log),
@@ -448,7 +489,7 @@ class Archiver:
         max_uploads = self._max_uploads if self.copies else 0
         return Context(
             local,
-            self._clock.now_ms(),
+            self.clock.now_ms(),
             max_uploads,
             may_mark_compacted=self._protects_compacted(),
             deletable=self.pins.deletable,
@@ -464,15 +505,18 @@ class Archiver:
                     self._release(effect)
                 case Report(problem):
                     logger.error("%r: tiering: %s", self.partition, problem)
+                case Repair():
+                    self.spawn(self._run_repair(effect))
                 case ResetLocalLog():
                     self._queued_events = []
-                    self._spawn(self._reset(effect))
+                    self.spawn(self._reset(effect))
                 case Upload() | UploadRange():
-                    self._spawn(self._upload(effect))
+                    self.spawn(self._upload(effect))
                 case _:
-                    self._spawn(self._run_bucket_effect(effect))
+                    self.spawn(self._run_bucket_effect(effect))
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` until it ends or the archiver is closed. An unexpected error makes the archiver restart."""
         task = self._loop.create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
@@ -496,26 +540,35 @@ class Archiver:
             self.partition.raise_log_start(release.log_start)
         except KafkaError as error:
             logger.error("%r: cannot raise the log start offset: %s", self.partition, error)
-        self._tier.authorize(release.tiered_through, segment_key)
+        self.tier.authorize(release.tiered_through, segment_key, is_copy=confirmed.compacted)
 
     async def _run_bucket_effect(self, effect: Any) -> None:
         manifest = self.state.published
-        event = await self._bucket.execute(effect)
+        event = await self.bucket.execute(effect)
+        failure = self.bucket.last_failure
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
-            event = Listed(effect, event.names, await self._find_losses(manifest, event.names))
+            event = await self._scrub.examine(manifest, event)
+        if isinstance(event, Stored):
+            self._note_stored(event.effect)
+        if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
+            self._scrub.suspect(effect.page.end_offset - 1)
         if isinstance(event, Deleted):
             for name in event.names:
-                self._reader.segments.forget(self.keys.key(name))
-        await self._report_result(effect, event, self._bucket.last_failure)
+                self.reader.segments.forget(self.keys.key(name))
+        await self._report_result(effect, event, failure)
+
+    async def _run_repair(self, effect: Repair) -> None:
+        await self._report_result(effect, *await self.repair.execute(effect))
 
     async def _upload(self, effect: Upload | UploadRange) -> None:
         event: Event
         failure: Exception | None = None
         try:
             if isinstance(effect, UploadRange):
-                event = await self._uploader.upload_range(self.partition, self.keys, effect)
+                event = await self.uploader.upload_range(self.partition, self.keys, effect)
             else:
-                event = SegmentUploaded(await self._uploader.upload(self.partition, self.keys, effect))
+                event = SegmentUploaded(await self.uploader.upload(self.partition, self.keys, effect))
+                self._scrub.note_upload(event.entry)
         except (RemoteError, KafkaError) as error:
             event, failure = Failed(effect), error
         await self._report_result(effect, event, failure)
@@ -524,13 +577,15 @@ class Archiver:
         backoff = self._backoffs.get(type(effect))
         if isinstance(event, Failed):
             self.failures += 1
-            if not self._backoffs:
-                self._failing_since = self._clock.monotonic()
+            if not self.is_failing:
+                self._failing_since = self.clock.monotonic()
             if backoff is None:
                 backoff = self._backoffs[type(effect)] = Backoff(
                     self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S
                 )
                 logger.warning("%r: %s failed: %s", self.partition, type(effect).__name__, failure)
+            if type(effect) not in _UPKEEP and not self._is_reported:
+                self._report_failure(failure)
             await asyncio.sleep(backoff.next_s())
         elif backoff is not None:
             del self._backoffs[type(effect)]
@@ -539,19 +594,40 @@ class Archiver:
         if isinstance(event, Failed) and self._effects_started[type(effect)] == started:
             # The protocol does not retry this effect, so no success would ever clear `is_failing`.
             self._backoffs.pop(type(effect), None)
+        if self._is_reported and not self.is_failing:
+            self._is_reported = False
+            self.problems.clear(Kind.UPLOADS_FAILING, self._id)
+
+    def _report_failure(self, failure: Exception | None) -> None:
+        """Report failing uploads once, because the message of each attempt names another key."""
+        if self.clock.monotonic() >= self._failing_since + REPORT_AFTER_S:
+            self._is_reported = True
+            self.problems.report(
+                Kind.UPLOADS_FAILING, f"records do not reach the bucket: {failure}", self._id
+            )
+
+    def _set_recovery_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
+        """Record why the partition cannot serve yet. The status reports a problem that began long enough ago."""
+        self.problem = problem
+        if not problem:
+            self.problems.clear(Kind.PARTITION_UNAVAILABLE, self._id, key="recovery")
+        elif self.clock.monotonic() >= since + REPORT_AFTER_S:
+            self.problems.report(
+                Kind.PARTITION_UNAVAILABLE, problem, self._id, key="recovery", next_step=next_step
+            )
 
     # -- new replicas --------------------------------------------------------------------------------------------------
 
     def _ensure_start_offset(self) -> bool:
         """Return whether the start offset for new replicas is ready. If it is missing or stale, start computing it."""
-        start = self._tier.start
-        if self._clock.monotonic() < self._start_valid_until and (
+        start = self.tier.start
+        if self.clock.monotonic() < self._start_valid_until and (
             start is None or start.offset >= self.partition.log.start_offset
         ):
             return True
         if not self._is_preparing:
             self._is_preparing = True
-            self._spawn(self._prepare_start())
+            self.spawn(self._prepare_start())
         return False
 
     async def _prepare_start(self) -> None:
@@ -562,27 +638,27 @@ class Archiver:
         """
         try:
             sealed_end = self._roll_for_new_replica()
-            until = self._clock.monotonic() + NEW_REPLICA_WAIT_S
-            while self._is_upload_pending(sealed_end) and self._clock.monotonic() < until:
+            until = self.clock.monotonic() + NEW_REPLICA_WAIT_S
+            while self._is_upload_pending(sealed_end) and self.clock.monotonic() < until:
                 await asyncio.sleep(_POLL_INTERVAL_S)
                 self.poll_log()
-            self._tier.start = await self._compute_start()
+            self.tier.start = await self._compute_start()
         except (OSError, CorruptBatch, KafkaError) as error:
             logger.warning(
                 "%r: new replicas must load their initial state from the bucket: %s", self.partition, error
             )
-            self._tier.start = None
+            self.tier.start = None
         finally:
             self._is_preparing = False
-            self._start_valid_until = self._clock.monotonic() + START_VALID_S
+            self._start_valid_until = self.clock.monotonic() + START_VALID_S
 
     def _roll_for_new_replica(self) -> int:
         """Roll the active segment if it is large enough, and return the end of the sealed segments. Raises KafkaError."""
         log = self.partition.log
         if log.config.compact:
             return 0  # a new replica copies the whole local log, so it waits for no upload
-        if self.copies and not self._backoffs and log.active.size >= SEAL_FROM_BYTES:
-            log.roll(self._clock.now_ms())
+        if self.copies and not self.is_failing and log.active.size >= SEAL_FROM_BYTES:
+            log.roll(self.clock.now_ms())
             log.sync_soon()
             self.poll_log()
         return log.active.base_offset
@@ -590,9 +666,9 @@ class Archiver:
     def _is_upload_pending(self, sealed_end: int) -> bool:
         """Whether uploads up to `sealed_end` are unfinished but making progress."""
         return (
-            self._tier.tiered_through < sealed_end
+            self.tier.tiered_through < sealed_end
             and self.copies
-            and not self._backoffs
+            and not self.is_failing
             and self.state.phase not in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK)
         )
 
@@ -603,75 +679,51 @@ class Archiver:
         OSError, CorruptBatch.
         """
         log = self.partition.log
-        offset = max(self._tier.tiered_through, log.start_offset)
+        offset = max(self.tier.tiered_through, log.start_offset)
         epochs = tuple(entry for entry in log.epochs.entries if entry[1] < offset)
         segments, snapshots = log.segments[: log.segment_of(offset) + 1], list(log.snapshots)
         producers = await self._loop.run_in_executor(
-            self._uploader.executor, producers_at, log, segments, snapshots, offset
+            self.uploader.executor, producers_at, log, segments, snapshots, offset
         )
         return TierStart(offset, epochs, producers) if len(producers) <= MAX_START_BYTES else None
 
-    # -- lost objects --------------------------------------------------------------------------------------------------
+    # -- damaged metadata ----------------------------------------------------------------------------------------------
 
-    def _check_losses(self) -> None:
-        """Start a rate-limited search for lost objects, after a failed read or to see whether they were restored."""
-        now = self._clock.monotonic()
-        if self._has_ended or now < self._next_loss_check_at:
+    def restore_metadata(self, event: MetadataLost, problem: str) -> None:
+        """Write the claim or the manifest again."""
+        if self._may_write:
+            logger.error("%r: %s; writing it again", self.partition, problem)
+            self._replaced_metadata[type(event.name)] = problem
+            self.handle(event)
+
+    def _note_stored(self, effect: PutClaim | PutManifest) -> None:
+        problem = self._replaced_metadata.pop(
+            ClaimName if isinstance(effect, PutClaim) else ManifestName, None
+        )
+        if problem is not None:
+            self.repair.record_repair(problem)
+
+    async def _rebuild_manifest(self, log_start: int) -> None:
+        """Replace an unusable manifest with one that lists the segment objects, if they continue the local log."""
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        store, new_id, problem = self.uploader.store, self.uploader.new_id, self.state.problem
+        while self.state.rebuild_from == log_start:
+            records = range(log_start, self.partition.log.end_offset)
+            try:
+                manifest = await rebuild_manifest(
+                    store, self.keys, records, self.local_epochs, self.leader_epoch, new_id
+                )
+            except ObjectStoreError as error:
+                logger.warning("%r: cannot rebuild the manifest yet: %s", self.partition, error)
+                await asyncio.sleep(backoff.next_s())
+                continue
+            if self.state.rebuild_from == log_start:
+                self.handle(ManifestRebuilt(manifest))
+                if self.state.phase is ArchiverPhase.READY:
+                    self._replaced_metadata[ManifestName] = f"the manifest was unusable ({problem})"
             return
-        self._next_loss_check_at = now + LOSSES_INTERVAL_S
-        self._spawn(self._list_losses())
 
-    async def _list_losses(self) -> None:
-        manifest = self.state.published
-        event = await self._bucket.execute(ListAll())
-        if isinstance(event, Listed) and manifest is not None:
-            await self._find_losses(manifest, event.names)
-
-    async def _find_losses(self, manifest: Manifest, names: tuple[Name, ...]) -> frozenset[Name]:
-        """Find the objects that a manifest references but a later listing lacks, and return `Listed.paged`."""
-        if RULES.shows_successor(names, self.leader_epoch):
-            return frozenset()
-        paged: set[Name] = set()
-        present = frozenset(names)
-        expanded: dict[Name, tuple[Part, ...]] = {}
-        for part in manifest.parts:
-            if isinstance(part, PageRef) and part.name in present:
-                try:
-                    expanded[part.name] = await self._reader.page(part.key(self.keys), part)
-                    paged.update((part.name, *(entry.name for entry in expanded[part.name])))
-                except (ObjectStoreError, FormatError) as error:
-                    logger.info(
-                        "%r: cannot check for lost objects in %s: %s", self.partition, part.name, error
-                    )
-            else:
-                expanded[part.name] = (part,)
-        published = self.state.published
-        if self._has_ended or published is None:
-            return frozenset()
-        # Ignore the parts that were removed, replaced or unspilled in the meantime, because their deletion is legitimate.
-        parts = [entry for part in published.parts for entry in expanded.get(part.name, ())]
-        self._has_rewritten_losses = self._has_rewritten_losses and self.state.rewrite is not None
-        self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
-        return frozenset(paged)
-
-    def _set_losses(self, losses: tuple[Loss, ...]) -> None:
-        """Publish the current losses to readers, and log any change."""
-        assert self._remote is not None, "losses come from a loaded manifest"
-        former, self.losses = self.losses, losses
-        self._remote.losses = losses
-        log_start = self._remote.manifest.log_start
-        readable = readable_from(losses, log_start)
-        self._tier.lost_until = readable if readable > log_start else 0
-        if [loss.key for loss in losses] == [loss.key for loss in former]:
-            return
-        for loss in losses[:MAX_LOGGED_LOSSES]:
-            logger.error(
-                "%r: records %d to %d are lost, because objects are missing from the bucket (%d, starting with %s); "
-                "restore the objects, or delete the records below %d",
-                self.partition, loss.start_offset, loss.end_offset - 1, loss.objects, loss.key, loss.end_offset,
-            )  # fmt: skip
-        if not losses:
-            logger.warning("%r: no objects are missing from the bucket any more", self.partition)
+    # -- replacing the local log ---------------------------------------------------------------------------------------
 
     async def _reset(self, effect: ResetLocalLog) -> None:
         """Replace a local log that is shorter than the bucket's or diverges from it, and then deliver the queued events.
@@ -680,9 +732,18 @@ class Archiver:
         """
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         replace_log: Callable[[], Awaitable[None]] = partial(self._restart_log, effect)
-        if self.partition.log.config.compact and effect.log_start < effect.start_offset:
-            assert self._remote is not None, "the manifest is loaded"
-            replace_log = LogDownload(self.partition, self._remote, effect, now_ms=self._clock.now_ms).run
+        since = self.clock.monotonic()
+        is_download = self.partition.log.config.compact and effect.log_start < effect.start_offset
+        if is_download:
+            assert self.remote is not None, "the manifest is loaded"
+            replace_log = LogDownload(
+                self.partition,
+                self.remote,
+                effect,
+                now_ms=self.clock.now_ms,
+                may_skip=self._may_lose_records,
+                skipped=self._note_skipped,
+            ).run
         while True:
             try:
                 await replace_log()
@@ -690,22 +751,31 @@ class Archiver:
             except LeadershipEndedError:
                 return
             except (RemoteError, KafkaError) as error:
-                self.problem = f"cannot replace the local log yet: {error}"
+                next_step = _SKIP_DAMAGE if isinstance(error, RemoteCorrupt) and is_download else ""
+                self._set_recovery_problem(
+                    f"cannot replace the local log yet: {error}", since=since, next_step=next_step
+                )
                 logger.warning("%r: %s", self.partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self.problem = ""
+        self._set_recovery_problem("")
         queued, self._queued_events = self._queued_events or [], None
         for event in queued:
             self.handle(event)
         self.handle(LogChanged())
-        if self._tier.wanted_log_start:
+        if self.tier.wanted_log_start:
             self._raise_log_start()
+
+    def _note_skipped(self, records: range, problem: str) -> None:
+        what = f"records {records.start} to {records.stop - 1}, which the download has skipped: {problem}"
+        logger.error("%r: lost %s", self.partition, what)
+        self.problems.record_loss(self._id, Tier.BUCKET, what)
+        self._skipped_from = min(self._skipped_from, records.start)
 
     async def _restart_log(self, effect: ResetLocalLog) -> None:
         """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""
-        tail = await self._reader.state_at(self.keys, effect.last, effect.epochs)
-        if self._has_ended:
+        tail = await self.reader.state_at(self.keys, effect.last, effect.epochs)
+        if self.has_ended:
             raise LeadershipEndedError
-        self._tier.raise_log_start(effect.log_start)
+        self.tier.raise_log_start(effect.log_start)
         self.partition.start_over(effect.start_offset, tail)
         await self.partition.log.wait_for_changes()

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
@@ -87,7 +88,7 @@ CACHE_DIRECTORY = "tier-cache"
 class TierProblem(NamedTuple):
     """Unreadable records [start_offset, end_offset) of a partition, which need an administrator's attention.
 
-    `kind` is `Lost` if objects are missing from the bucket, or `Stuck` if the archiver has stopped and the bucket is not
+    `kind` is `Lost` if objects are missing or damaged, or `Stuck` if the archiver has stopped and the bucket is not
     read. Deleting the records below `end_offset` resolves both. `message` gives the details.
     """
 
@@ -143,6 +144,11 @@ def _first_unprotected(archiver: Archiver) -> int:
     return max(uploaded_end, log.start_offset)
 
 
+def _allows_unclean_elections(view: ClusterView, topic_id: UUID) -> bool:
+    topic = view.visible_or_hidden(topic_id)
+    return topic is not None and any(part.unclean_leader_election for part in topic.slices)
+
+
 def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
     """Open the configured bucket and return it with its request counts, or None if none is configured."""
     if config.tiering_bucket is None:
@@ -175,6 +181,7 @@ class Tiering:
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
+        may_lose_records: Callable[[UUID], bool] = lambda _: False,
         problems: Problems | None = None,
     ) -> None:
         """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
@@ -204,6 +211,7 @@ class Tiering:
         # an entry is removed only when its topic is purged and can never be written again.
         self._last_written_epoch: dict[TopicIdPartition, int] = {}
         self._purged_ids = purged_ids
+        self._may_lose_records = may_lose_records
         self._forgotten_ids = frozenset[UUID]()
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
@@ -277,6 +285,7 @@ class Tiering:
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
             purged_ids=lambda: view.purged_ids,
+            may_lose_records=partial(_allows_unclean_elections, view),
             problems=problems,
         )
 
@@ -343,6 +352,8 @@ class Tiering:
             # The controller replaces an earlier incarnation's epoch without a request.
             wants_epoch=is_own and not is_new,
             protects_compacted=lambda: self._protects_compacted,
+            problems=self.problems,
+            may_lose_records=lambda: self._may_lose_records(key[0]),
         )
         interval_s = self._config.tiering_scrub_interval_ms / 1000
         self._scrub_at[key] = self._clock.monotonic() + interval_s * self._rng.uniform(0.1, 1.0)
@@ -529,7 +540,7 @@ class Tiering:
                     "Lost",
                     loss.start_offset,
                     loss.end_offset,
-                    f"{loss.key} {f'and {loss.objects - 1} more are' if loss.objects > 1 else 'is'} gone",
+                    loss.cause,
                 )
                 for loss in archiver.losses[:MAX_PROBLEMS]
             ),

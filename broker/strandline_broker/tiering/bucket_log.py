@@ -245,6 +245,14 @@ class BucketLog:
                 raise RemoteCorrupt(f"{entry.key(self._keys)}: {error}") from error
         return [transaction for transaction in aborted if transaction.last_offset >= offset]
 
+    async def end_of_object(self, offset: int) -> int:
+        """Return the end of the entry that holds `offset`, or of its page if that is unreadable. Raises RemoteError."""
+        part = self.manifest.find(offset)
+        with contextlib.suppress(RemoteCorrupt), self._errors(offset):
+            part = await self._entry(offset)
+        assert part is not None, "`_entry` raises NotRemote otherwise"
+        return part.end_offset
+
     def _ref(self, entry: Entry) -> SegmentRef:
         return SegmentRef(entry.key(self._keys), entry.object_bytes, entry.log_bytes)
 

@@ -3,6 +3,9 @@
 The leader appends the bucket's batches as a follower would, which rebuilds the indexes, the producer state and the
 aborted transactions. It serves no request meanwhile. Its high watermark stays at the log start, so the cleaner has
 nothing to clean. An interrupted download leaves a log that ends below the manifest's end, and the next leader starts again.
+
+A compacted log without some of its records may return old or deleted values, so damage stops the download. Only the
+user can accept that loss. An empty batch then takes the place of the unreadable records.
 """
 
 from __future__ import annotations
@@ -10,14 +13,25 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from crc32c import crc32c
+
 from strandline_broker.replica.remote import RemoteCorrupt
-from strandline_broker.wire.batch import read_header
+from strandline_broker.wire.batch import (
+    ATTRIBUTES_OFFSET,
+    HEADER,
+    HEADER_SIZE,
+    LOG_OVERHEAD,
+    MAGIC,
+    crc_ok,
+    read_header,
+)
+from strandline_tiered.epochs import epoch_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.remote import RemoteLog
+    from strandline_broker.tiering.bucket_log import BucketLog
     from strandline_tiered.protocol_messages import ResetLocalLog
 
 PIECE_BYTES = 1 << 20
@@ -35,17 +49,23 @@ class LogDownload:
     def __init__(
         self,
         partition: Partition,
-        remote: RemoteLog,
+        remote: BucketLog,
         reset: ResetLocalLog,
         *,
         now_ms: Callable[[], int],
+        may_skip: Callable[[], bool] = lambda: False,
+        skipped: Callable[[range, str], None] = lambda _records, _problem: None,
     ) -> None:
+        """`may_skip` returns whether unreadable records may be left out. `skipped` receives them and the cause."""
+        self._may_skip = may_skip
+        self._skipped = skipped
         self._partition = partition
         self._leadership = partition.leadership
         self._remote = remote
         self._reset = reset
         self._now_ms = now_ms
         self._has_begun = False
+        self._skipped_at = -1
 
     async def run(self) -> None:
         """Download the log. After a RemoteError or KafkaError, the next call resumes. Raises LeadershipEndedError."""
@@ -88,10 +108,53 @@ class LogDownload:
             await asyncio.sleep(_SYNC_POLL_S)
 
     async def _read(self, offset: int) -> memoryview:
-        batches = await self._remote.read(offset, PIECE_BYTES)
+        """Return the intact batches from `offset` on. Raises RemoteCorrupt if the first one is damaged."""
+        try:
+            batches = memoryview(await self._remote.read(offset, PIECE_BYTES))
+        except RemoteCorrupt as error:
+            self._check_leadership()
+            if not self._may_skip():
+                raise
+            end = await self._remote.end_of_object(offset)
+            self._check_leadership()
+            return self._skip(range(offset, end), str(error))
         self._check_leadership()
-        return memoryview(batches)
+        intact = 0
+        while intact < len(batches) and crc_ok(batches[intact : intact + read_header(batches, intact).size]):
+            intact += read_header(batches, intact).size
+        if intact:
+            return batches[:intact]
+        header = read_header(batches, 0)
+        problem = f"the batch at offset {header.base_offset} in the bucket fails its checksum"
+        if not self._may_skip():
+            raise RemoteCorrupt(problem)
+        # The damage may be in the batch's own offsets, so the next batch or the object's end limits the range.
+        end = await self._remote.end_of_object(offset)
+        self._check_leadership()
+        if header.size < len(batches):
+            end = min(end, read_header(batches, header.size).base_offset)
+        return self._skip(range(offset, max(min(end, header.next_offset), offset + 1)), problem)
+
+    def _skip(self, records: range, problem: str) -> memoryview:
+        """Report records as lost, and return the empty batch that takes their place."""
+        if records.start > self._skipped_at:
+            self._skipped_at = records.start
+            self._skipped(records, problem)
+        epoch = max(epoch_at(self._reset.epochs, records.start), 0)
+        return memoryview(_empty_batch(records, epoch))
 
     def _check_leadership(self) -> None:
         if self._partition.leadership is not self._leadership:
             raise LeadershipEndedError
+
+
+def _empty_batch(offsets: range, leader_epoch: int) -> bytes:
+    """Return a batch that covers these offsets without a record, a producer or a timestamp."""
+
+    def pack(crc: int) -> bytes:
+        length, last_delta = HEADER_SIZE - LOG_OVERHEAD, len(offsets) - 1
+        return HEADER.pack(
+            offsets.start, length, leader_epoch, MAGIC, crc, 0, last_delta, -1, -1, -1, -1, -1, 0
+        )
+
+    return pack(crc32c(pack(0)[ATTRIBUTES_OFFSET:]))

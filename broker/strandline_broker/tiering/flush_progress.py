@@ -150,7 +150,7 @@ class FlushProgress:
                 return _Waiting(f"the active segment cannot be rolled ({error.code.name})")
             archiver.poll_log()
             uploaded_end = _confirmed_end(archiver, target.end)
-            if uploaded_end is None or archiver.losses:
+            if uploaded_end is None or archiver.repair.damage:
                 # The target may lie inside a sealed segment, which is uploaded only as a whole.
                 problem = archiver_problem(archiver) or commit_problem(partition, log.active.base_offset)
                 return _Waiting(problem)
@@ -211,7 +211,7 @@ def archiver_problem(archiver: Archiver) -> str:
     if archiver.state.phase is ArchiverPhase.STUCK:
         return "tiering is stuck; see the Topic's conditions"
     if archiver.losses:
-        return "objects are missing from the bucket; see the Topic's conditions"
+        return "objects are missing from the bucket or damaged; see the Topic's conditions"
     if archiver.is_failing:
         return _BUCKET_FAILS
     if not archiver.should_copy:

@@ -92,6 +92,8 @@ class SegmentUploader:
         self.executor = executor
         self.new_id = new_id
         self._slots = asyncio.Semaphore(max_uploads)
+        self.read_slots = asyncio.Semaphore(max_uploads)
+        """Limits the objects that are read in full at a time to verify them, apart from uploads."""
         self._max_uploads = max_uploads
         self._pace = Pace(bytes_per_second, clock)
         self._spacing = Pace(SPACING_BYTES_PER_S, clock)

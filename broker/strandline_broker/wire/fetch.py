@@ -49,8 +49,11 @@ LAST_FOLLOWER_VERSION: Final = 18
 TIER_TAG: Final = 10_000
 """Far above Kafka's own tag numbers. The tag is sent only on the inter-broker listener."""
 COMPACTION_TAG: Final = 10_001
+MAX_LOCAL_STARTS: Final = 10_000
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
+LocalStart = tuple[bytes, int, int]
+"""(topic id, partition, first offset on the follower's volume). A follower sends it while its leader sends holds."""
 Part = bytes | memoryview | FileSlice
 
 _TOPIC_ID_BYTES: Final = 16
@@ -113,6 +116,10 @@ _pack_snapshot = struct.Struct(">BBqiB").pack
 _pack_tier_offsets = struct.Struct(">qq").pack
 _START_TAG: Final = 0
 _AGES_TAG: Final = 1
+_GUARD_TAG: Final = 2
+_OFFSET = struct.Struct(">q")
+_HOLD = struct.Struct(">qq")
+_LOCAL_START = struct.Struct(">16siq")
 _AGE = struct.Struct(">qq?")
 _START = struct.Struct(">qi")
 _START_EPOCH = struct.Struct(">iq")
@@ -139,6 +146,18 @@ class AppendAge(NamedTuple):
     is_known: bool
 
 
+class DeletionGuard(NamedTuple):
+    """What limits the deletion of local records that are in the bucket (design section 7.8)."""
+
+    checked_through: int = (1 << 63) - 1
+    """Local retention deletes only below this offset, where the leader has checked the objects once more."""
+    holds: tuple[tuple[int, int], ...] = ()
+    """The ranges [start, end) whose objects are missing or damaged. No replica deletes its copy of them."""
+
+
+NO_GUARD: Final = DeletionGuard()
+
+
 class TierUpdate(NamedTuple):
     """The tiering state that a leader sends to its followers, in a Strandline-specific tagged field (docs/formats.md)."""
 
@@ -152,6 +171,7 @@ class TierUpdate(NamedTuple):
     """The starting state for a follower that must reset its log, so that it need not read the bucket."""
     ages: tuple[AppendAge, ...] = ()
     """The ages of the records that are not in the bucket, ascending by offset."""
+    guard: DeletionGuard = NO_GUARD
 
 
 class CompactionOffsets(NamedTuple):
@@ -174,6 +194,7 @@ class FetchRequest:
     __slots__ = (
         "forgotten",
         "isolation_level",
+        "local_starts",
         "max_bytes",
         "max_wait_ms",
         "min_bytes",
@@ -198,7 +219,9 @@ class FetchRequest:
         topics: list[tuple[TopicKey, list[FetchPartition]]],
         forgotten: list[tuple[TopicKey, list[int]]],
         rack_id: str,
+        local_starts: Sequence[LocalStart] = (),
     ) -> None:
+        self.local_starts = local_starts
         self.replica_id = replica_id
         self.replica_epoch = replica_epoch
         self.max_wait_ms = max_wait_ms
@@ -224,6 +247,7 @@ def decode_fetch(frame: memoryview, body_offset: int, version: int) -> FetchRequ
 
 def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> FetchRequest:
     replica_id = replica_epoch = -1
+    local_starts: Sequence[LocalStart] = ()
     limits: tuple[int, int, int, int, int, int]
     if version >= FIRST_WITH_REPLICA_STATE:
         limits = _LIMITS_V15(frame, pos)
@@ -271,7 +295,10 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         if version >= FIRST_WITH_REPLICA_STATE and _REPLICA_STATE_TAG in tags:
             replica_id, replica_epoch = _unpack_replica_state(tags[_REPLICA_STATE_TAG])
             skip_tagged_fields(tags[_REPLICA_STATE_TAG], 12)
-    return FetchRequest(replica_id, replica_epoch, *limits, topics, forgotten, rack_id)
+            local_starts = tuple(
+                _LOCAL_START.iter_unpack(tags.get(TIER_TAG, b"")[: MAX_LOCAL_STARTS * _LOCAL_START.size])
+            )
+    return FetchRequest(replica_id, replica_epoch, *limits, topics, forgotten, rack_id, local_starts)
 
 
 def _read_forgotten_flexible(
@@ -520,6 +547,9 @@ def _encode_tier_tags(tier: TierUpdate) -> bytes:
         fields[_START_TAG] = _START.pack(start.offset, len(start.epochs)) + epochs + start.producers
     if tier.ages:
         fields[_AGES_TAG] = b"".join(_AGE.pack(*age) for age in tier.ages)
+    if (guard := tier.guard) != NO_GUARD:
+        holds = b"".join(_HOLD.pack(*hold) for hold in guard.holds)
+        fields[_GUARD_TAG] = _OFFSET.pack(guard.checked_through) + holds
     encoded = (encode_uvarint(tag) + encode_uvarint(len(body)) + body for tag, body in fields.items())
     return _ONE_BYTE[len(fields)] + b"".join(encoded)
 
@@ -600,6 +630,7 @@ def encode_fetch_request(
     topics: Sequence[tuple[bytes, Sequence[FetchPartition]]],
     forgotten: Sequence[tuple[bytes, Sequence[int]]],
     rack_id: str = "",
+    local_starts: Sequence[LocalStart] = (),
 ) -> bytes:
     """Return the body of a Fetch request, of version 15 to 18; topics are named by their ids of 16 bytes.
 
@@ -626,6 +657,10 @@ def encode_fetch_request(
         append(encode_compact_string(rack_id))
         if (replica_id, replica_epoch) == _DEFAULT_PAIR:
             append(b"\x00")
+        elif local_starts:
+            body = b"".join(_LOCAL_START.pack(*start) for start in local_starts[:MAX_LOCAL_STARTS])
+            append(_pack_replica_state(2, 1, 13, replica_id, replica_epoch, 0))
+            append(_ENCODED_TIER_TAG + encode_uvarint(len(body)) + body)
         else:
             append(_pack_replica_state(1, 1, 13, replica_id, replica_epoch, 0))
     except (struct.error, TypeError, ValueError) as error:
@@ -746,7 +781,10 @@ def _read_tier(field: Buffer) -> TierUpdate:
         raise DecodeError(f"bytes are left in tagged field {TIER_TAG} of a partition")
     start = _read_start(tags[_START_TAG]) if _START_TAG in tags else None
     ages = tuple(AppendAge(*fields) for fields in _AGE.iter_unpack(tags.get(_AGES_TAG, b"")))
-    return TierUpdate(tiered_through, local_log_start, segment_key, start, ages)
+    guard = NO_GUARD
+    if (body := tags.get(_GUARD_TAG)) is not None:
+        guard = DeletionGuard(*_OFFSET.unpack_from(body), tuple(_HOLD.iter_unpack(body[_OFFSET.size :])))
+    return TierUpdate(tiered_through, local_log_start, segment_key, start, ages, guard)
 
 
 def _read_start(field: Buffer) -> TierStart:

@@ -293,6 +293,10 @@ class ReplicaFetchHandler:
             session, targets = self._sessions.open_in_place(request, version, now)
         except KafkaError as error:
             return encode_fetch_response(version, correlation_id, int(error.code), 0, [])
+        for topic_id, index, local_start in request.local_starts:
+            partition = self._replicas.find_for_broker(topic_id, index)
+            if partition is not None and partition.tier is not None and partition.is_leader:
+                partition.tier.follower_starts[request.replica_id] = local_start
         feed = self._feeds.get(connection)
         if feed is None:
             feed = self._feeds[connection] = ReplicaFeed(self._loop, self._respond)
@@ -531,7 +535,10 @@ def _row(
 def _tier_update(tier: PartitionTier, log: Log, target: FetchTarget, clock: Clock) -> TierUpdate | None:
     """Return the tiering state to send to a follower, or None if the follower already has it."""
     times = log.append_times
-    if tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset:
+    is_sent = (
+        tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset
+    )
+    if is_sent and tier.guard is target.sent_guard:
         return None
     return tier.follower_update._replace(ages=times.ages(clock.now_ms()))
 

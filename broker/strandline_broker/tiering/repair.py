@@ -1,0 +1,347 @@
+"""Repairs the damaged and missing objects of one partition from any good copy (design 7.8).
+
+    found ──▶ every replica keeps the records ──┬── the leader has them ─────▶ uploaded under a new key and manifest
+                                                ├── an in-sync follower has them ──▶ that follower becomes the leader
+                                                └── no replica has them ─────▶ reported as lost
+
+`BucketScrub` finds the damage. All decisions are level-triggered, so a lost range is still repaired if a replica that
+has it returns. The protocol treats a replaced object as garbage, so a damaged copy stays until the manifest with its
+replacement is confirmed.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import KafkaError
+from strandline_broker.problems import Kind, Tier
+from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.remote import RemoteError
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.losses import Loss, above, merged, readable_from
+from strandline_tiered.manifest import Entry, PageRef, find_in
+from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.protocol_messages import Failed, RepairDue, Repaired, RewriteDue
+from strandline_tiered.rebuild import find_entries, store_page
+from strandline_tiered.replacement import rewrite_starts
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from strandline_broker.tiering.archiver import Archiver
+    from strandline_tiered.keys import Name
+    from strandline_tiered.manifest import Manifest, Part
+    from strandline_tiered.protocol_messages import Event, Repair
+
+logger = logging.getLogger(__name__)
+
+REVIEW_INTERVAL_S = 1.0
+FOLLOWER_REPORT_S = 10.0
+"""How long the leader waits for in-sync followers to report their local start. Earlier versions never report it."""
+MAX_HOLDS = 16
+"""The number of ranges that followers receive. The first one extends over all earlier damage."""
+MAX_LOGGED = 3
+"""The number of damaged objects, and of lost ranges, that are logged at a time."""
+
+
+@dataclass(slots=True)
+class Damage:
+    """An entry or page of the manifest whose object is missing or damaged."""
+
+    part: Part
+    problem: str
+    """Why the object is unusable. It is empty if the object is missing."""
+    found_at: float
+    listed_in: Name | None = None
+    """The manifest's part that was last seen to reference the object: the object's own entry, or a page."""
+    is_rebuildable: bool = True
+    """For a page: False once the segment objects have proved insufficient to rebuild it."""
+
+
+class BucketRepair:
+    """The known damage of one archiver's partition, and the work to repair it."""
+
+    def __init__(self, archiver: Archiver) -> None:
+        self._archiver = archiver
+        self._partition = archiver.partition
+        self._keys = archiver.keys
+        self._id = (archiver.keys.topic_id, archiver.keys.partition)
+        self._review_at = 0.0
+        self._is_reviewing = False
+        self.damage: dict[Name, Damage] = {}
+        self.losses: tuple[Loss, ...] = ()
+        """The records of which no good copy is known."""
+
+    # -- findings ------------------------------------------------------------------------------------------------------
+
+    def add(self, found: Collection[tuple[Part, str]]) -> None:
+        """Record unusable objects, each with its `Damage.problem`, and make all replicas keep their records."""
+        new = [(part, problem) for part, problem in found if part.name not in self.damage]
+        for part, problem in new:
+            self.damage[part.name] = Damage(part, problem, self._archiver.clock.monotonic())
+        for part, _ in new[:MAX_LOGGED]:
+            logger.error("%r: %s", self._partition, self._describe(self.damage[part.name]))
+        self._publish_holds()
+        self.review_soon()
+
+    def forget(self, names: Collection[Name]) -> None:
+        """Forget objects that have proved usable, because an administrator has put them back."""
+        for name in self.damage.keys() & names:
+            del self.damage[name]
+
+    def _describe(self, damage: Damage) -> str:
+        part = damage.part
+        state = f"is damaged ({damage.problem})" if damage.problem else "is missing from the bucket"
+        return f"{part.key(self._keys)}, with records {part.start_offset} to {part.end_offset - 1}, {state}"
+
+    def _sorted(self) -> list[Damage]:
+        return sorted(self.damage.values(), key=lambda damage: damage.part.start_offset)
+
+    def _publish_holds(self) -> None:
+        ranges = [(damage.part.start_offset, damage.part.end_offset) for damage in self._sorted()]
+        if len(ranges) > MAX_HOLDS:
+            # The newest ranges stay exact, because only they are likely to be on a volume.
+            ranges[: 1 - MAX_HOLDS] = [(ranges[0][0], ranges[-MAX_HOLDS][1])]
+        self._archiver.tier.hold(tuple(ranges))
+
+    # -- decisions -----------------------------------------------------------------------------------------------------
+
+    def poll(self) -> None:
+        """Review the damage if that is due."""
+        if (self.damage or self.losses) and self._archiver.clock.monotonic() >= self._review_at:
+            self.review_soon()
+
+    def review_soon(self) -> None:
+        """Compare the damage with the newest manifest, and take the next step."""
+        if not self._is_reviewing:
+            self._is_reviewing = True
+            self._archiver.spawn(self._review())
+
+    async def _review(self) -> None:
+        archiver = self._archiver
+        try:
+            manifest = None
+            while manifest is not archiver.state.published:
+                manifest = archiver.state.published
+                assert manifest is not None, "damage is found in a loaded manifest"
+                await self._drop_replaced(manifest)
+        except (ObjectStoreError, FormatError) as error:
+            logger.info("%r: cannot read a page to follow a repair: %s", self._partition, error)
+        finally:
+            self._is_reviewing = False
+            self._review_at = archiver.clock.monotonic() + REVIEW_INTERVAL_S
+        # A recovering leader's log may lack records or be in the middle of a download.
+        if not (archiver.has_ended or self._partition.log.failed or self._partition.recovery is Recovery.LOG):
+            self._publish_holds()
+            self._act()
+
+    async def _drop_replaced(self, manifest: Manifest) -> None:
+        """Forget the objects that the manifest no longer references. Raises ObjectStoreError, FormatError."""
+        for name, damage in list(self.damage.items()):
+            old = damage.part
+            part = manifest.find(max(old.start_offset, manifest.log_start))
+            if part is not None and part.name == damage.listed_in:
+                continue
+            current = part
+            if isinstance(part, PageRef) and isinstance(old, Entry) and old.end_offset > manifest.log_start:
+                if part.name in self.damage:
+                    continue
+                entries = await self._archiver.reader.page(part.key(self._keys), part)
+                current = find_in(entries, max(old.start_offset, manifest.log_start))
+            if part is not None and current is not None and current.name == name:
+                damage.part, damage.listed_in = current, part.name
+            elif self.damage.pop(name, None) is not None and old.end_offset > manifest.log_start:
+                self.record_repair(self._describe(damage))
+
+    def record_repair(self, problem: str) -> None:
+        """Report that the stored manifest no longer depends on the object that `problem` describes."""
+        logger.warning("%r: repaired: %s", self._partition, problem)
+        self._archiver.problems.record_repair(self._id, Tier.BUCKET, f"replaced because {problem}")
+
+    def _act(self) -> None:
+        """Start one repair or ask for another leader, and report what is lost."""
+        archiver, tier = self._archiver, self._archiver.tier
+        assert archiver.state.published is not None
+        log_start, successor = archiver.state.published.log_start, None
+        repairable: list[Damage] = []
+        lost: list[Loss] = []
+        for damage in self._sorted():
+            part = damage.part
+            start = max(part.start_offset, log_start)
+            local_from = self._repairable_from(damage, start)
+            holder, held_from = self._best_follower(part.end_offset)
+            if local_from < part.end_offset:
+                repairable.append(damage)
+            elif holder is not None:
+                successor = holder
+            end = min(local_from, held_from, max(start, self._partition.log.start_offset))
+            if start < end and not self._awaits_reports(damage):
+                lost.append(Loss(start, end, part.key(self._keys), 1, damage.problem))
+        self._set_losses(merged(lost))
+        self._report()
+        tier.successor = None if repairable else successor
+        if repairable:
+            self._start(repairable[0])
+        elif successor is not None:
+            self._partition.request_store_update()
+
+    def _needs_rewrite(self, part: Part) -> bool:
+        """Whether the cleaner may have changed the records, so that they cannot be replaced on their own (design 7.5)."""
+        log, draft = self._partition.log, self._archiver.state.draft
+        assert draft is not None
+        is_local = part.end_offset > log.start_offset
+        return is_local and (draft.compacted or part.start_offset < log.compaction.superseded_below)
+
+    def _repairable_from(self, damage: Damage, start: int) -> int:
+        """Return the offset from which this leader can replace an object. It is the object's end if the leader cannot."""
+        part, local_start, draft = damage.part, self._partition.log.start_offset, self._archiver.state.draft
+        assert draft is not None
+        if self._needs_rewrite(part):
+            return start if rewrite_starts(draft, local_start, 0)[0] <= start else part.end_offset
+        if isinstance(part, PageRef):
+            return start if damage.is_rebuildable or local_start <= start else part.end_offset
+        return min(max(start, local_start), part.end_offset)
+
+    def _in_sync_followers(self) -> list[int]:
+        leadership = self._partition.leadership
+        isr = leadership.state.isr_ids if leadership is not None else ()
+        return [broker_id for broker_id in isr if broker_id != self._partition.leader_id]
+
+    def _best_follower(self, end: int) -> tuple[int | None, int]:
+        """Return the in-sync follower that has the most records below `end` which the leader lacks, and its start."""
+        starts = self._archiver.tier.follower_starts
+        known = [
+            (starts[broker_id], broker_id) for broker_id in self._in_sync_followers() if broker_id in starts
+        ]
+        start, broker_id = min(known, default=(end, -1))
+        return (broker_id, start) if start < min(end, self._partition.log.start_offset) else (None, end)
+
+    def _awaits_reports(self, damage: Damage) -> bool:
+        is_recent = self._archiver.clock.monotonic() < damage.found_at + FOLLOWER_REPORT_S
+        return is_recent and not self._archiver.tier.follower_starts.keys() >= set(self._in_sync_followers())
+
+    def _start(self, damage: Damage) -> None:
+        archiver, state = self._archiver, self._archiver.state
+        assert state.draft is not None
+        # The draft may already have the replacement. The review after its manifest shows what is left.
+        if state.is_dirty or state.writing is not None or state.rewrite is not None:
+            return
+        if self._needs_rewrite(damage.part):
+            archiver.handle(RewriteDue(damage.part.start_offset))
+            return
+        part = state.draft.find(max(damage.part.start_offset, state.draft.log_start))
+        if part is not None and part.name == damage.listed_in:
+            archiver.handle(RepairDue(part))
+
+    # -- reports -------------------------------------------------------------------------------------------------------
+
+    def _report(self) -> None:
+        problems = self._archiver.problems
+        # Lost records have their own condition. Volumes hold the newest records, so only later damage can be repaired.
+        lost_until = self.losses[-1].end_offset if self.losses else 0
+        pending = [damage for damage in self._sorted() if damage.part.end_offset > lost_until]
+        if pending:
+            problems.report(Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._id)
+        else:
+            problems.clear(Kind.OBJECT_DAMAGED, self._id)
+
+    def manifest_changed(self, manifest: Manifest) -> None:
+        """Forget the losses below a new log start at once, and follow the repairs."""
+        if self.damage or self.losses:
+            self._set_losses(above(self.losses, manifest.log_start))
+            self.review_soon()
+
+    def _set_losses(self, losses: tuple[Loss, ...]) -> None:
+        """Publish the losses to readers, and report the new ones."""
+        archiver, remote = self._archiver, self._archiver.remote
+        assert remote is not None, "losses come from a loaded manifest"
+        former, self.losses = self.losses, losses
+        # The intact blocks of a damaged object stay readable.
+        remote.losses = tuple(loss for loss in losses if not loss.problem)
+        log_start = remote.manifest.log_start
+        readable = readable_from(remote.losses, log_start)
+        archiver.tier.lost_until = readable if readable > log_start else 0
+        known_ends = {loss.end_offset for loss in former}
+        for loss in [loss for loss in losses if loss.end_offset not in known_ends][:MAX_LOGGED]:
+            what = f"records {loss.start_offset} to {loss.end_offset - 1}"
+            archiver.problems.record_loss(self._id, Tier.BUCKET, f"{what}: {loss.cause}")
+            logger.error(
+                "%r: %s are lost, because no in-sync replica has them and %s; restore the objects, or delete the "
+                "records below %d",
+                self._partition, what, loss.cause, loss.end_offset,
+            )  # fmt: skip
+        if former and not losses:
+            logger.warning("%r: no records are lost in the bucket any more", self._partition)
+
+    # -- uploads -------------------------------------------------------------------------------------------------------
+
+    async def execute(self, effect: Repair) -> tuple[Event, Exception | None]:
+        """Store the replacements of a part's unusable objects. Return the resulting event, and the error if it failed."""
+        part = effect.part
+        try:
+            if isinstance(part, Entry):
+                parts: tuple[Part, ...] = await self._replace_entry(part)
+                old: tuple[Part, ...] = (part,)
+                kept = parts
+            else:
+                entries, kept = await self._entries_for(part)
+                uploader, epoch = self._archiver.uploader, self._archiver.leader_epoch
+                parts = (await store_page(uploader.store, self._keys, kept, epoch, uploader.new_id()),)
+                old = (part, *entries)
+        except (RemoteError, KafkaError, ObjectStoreError, FormatError) as error:
+            return Failed(effect), error
+        names = {new.name for new in kept}
+        obsolete = tuple(former.name for former in old if not former.origin and former.name not in names)
+        return Repaired(effect, parts, obsolete), None
+
+    async def _entries_for(self, page: PageRef) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
+        """Return the entries of a page as far as they are known, and the entries of its replacement."""
+        damage = self.damage.get(page.name)
+        if damage is None:
+            old = await self._archiver.reader.page(page.key(self._keys), page)
+            new: list[Entry] = []
+            for entry in old:
+                new += await self._replace_entry(entry) if entry.name in self.damage else (entry,)
+            return old, tuple(new)
+        state, log = self._archiver.state, self._partition.log
+        records = range(page.start_offset, page.end_offset)
+        if damage.is_rebuildable:
+            dropped = {*state.condemned, *state.deleting, *(item.name for item in state.garbage)}
+            store, epochs = self._archiver.uploader.store, self._archiver.local_epochs
+            found = await find_entries(store, self._keys, records, epochs, dropped)
+            # The totals of a page identify its objects, which matters if a compacted log was uploaded several times.
+            is_same = sum(entry.object_bytes for entry in found) == page.object_bytes
+            if (
+                found
+                and found[-1].end_offset == page.end_offset
+                and (is_same or not log.compaction.superseded_below)
+            ):
+                return found, found
+            damage.is_rebuildable = False
+        return (), await self._upload(
+            max(page.start_offset, self._partition.log_start_offset), page.end_offset
+        )
+
+    async def _replace_entry(self, entry: Entry) -> tuple[Entry, ...]:
+        """Return the entries that replace one. The old object keeps the records that the leader lacks."""
+        start = max(entry.start_offset, self._partition.log.start_offset)
+        if start >= entry.end_offset:
+            return (entry,)
+        is_needed = start > max(entry.start_offset, self._partition.log_start_offset)
+        rest = (replace(entry, end_offset=start),) if is_needed else ()
+        return (*rest, *await self._upload(start, entry.end_offset))
+
+    async def _upload(self, start: int, end: int) -> tuple[Entry, ...]:
+        """Upload local records, one object per segment, because replicas roll at different offsets."""
+        log = self._partition.log
+        if log.active.base_offset < end and log.roll(self._archiver.clock.now_ms()):
+            log.sync_soon()
+        entries: list[Entry] = []
+        while start < end:
+            entries.append(
+                await self._archiver.uploader.upload_again(self._partition, self._keys, start, end)
+            )
+            start = entries[-1].end_offset
+        return tuple(entries)

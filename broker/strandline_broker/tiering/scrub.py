@@ -1,0 +1,284 @@
+"""Finds the damaged and missing objects of one partition, and passes them to `BucketRepair` (design 7.8).
+
+| check | when | what it reads |
+|---|---|---|
+| listing | at every scrub, after a failed read, and while objects are missing | the keys, the manifest and its pages |
+| last check | before local retention deletes records | their objects, or only the footers if the store checked them |
+| suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from strandline_broker.problems import Tier
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import ClaimName
+from strandline_tiered.manifest import Entry, PageRef
+from strandline_tiered.manifest_format import decode_manifest, load_page
+from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
+from strandline_tiered.protocol_messages import ListAll, Listed, MetadataLost
+from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.verify import check_deeply, check_segment
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from strandline_broker.tiering.archiver import Archiver
+    from strandline_tiered.keys import Name
+    from strandline_tiered.manifest import Manifest, Part
+
+logger = logging.getLogger(__name__)
+
+LOSSES_INTERVAL_S = 30.0
+"""Minimum interval between the listings that failed reads cause."""
+LOSSES_RECHECK_S = 300.0
+"""Additional delay before checking whether lost objects have been put back."""
+RETRY_S = 5.0
+FRESH_S = 3.0
+"""An object that was verified this recently by its upload needs no last check."""
+_MAX_FRESH = 64
+_MAX_SUSPECTS = 64
+_READS = 2
+"""An object is damaged only if this many reads fail, because a response can be damaged in transit."""
+
+
+class BucketScrub:
+    """The checks of one archiver's objects. At most one runs at a time, besides the protocol's own scrub."""
+
+    def __init__(self, archiver: Archiver) -> None:
+        self._archiver = archiver
+        self._keys = archiver.keys
+        self._store = archiver.uploader.store
+        self._is_busy = False
+        self._retry_at = 0.0
+        self._next_listing_at = 0.0
+        self._uploaded_at: dict[Name, float] = {}
+        # The ranges to read in full. Replicas keep holding those of the previous leader until they are checked.
+        self._suspects = dict.fromkeys(archiver.tier.guard.holds)
+        self._has_inherited_holds = bool(self._suspects)
+
+    def note_upload(self, entry: Entry) -> None:
+        """Remember that an upload has just verified an object."""
+        self._uploaded_at[entry.name] = self._archiver.clock.monotonic()
+        if len(self._uploaded_at) > _MAX_FRESH:
+            del self._uploaded_at[next(iter(self._uploaded_at))]
+
+    def suspect(self, offset: int) -> None:
+        """Verify the object that holds `offset`, because a read has failed its checksum."""
+        known = self._archiver.repair.damage.values()
+        is_known = any(damage.part.start_offset <= offset < damage.part.end_offset for damage in known)
+        if not is_known and len(self._suspects) < _MAX_SUSPECTS:
+            self._suspects[offset, offset + 1] = None
+            self.poll()
+
+    def list_soon(self) -> None:
+        """Start a rate-limited search for missing objects."""
+        now = self._archiver.clock.monotonic()
+        if not self._archiver.has_ended and now >= self._next_listing_at:
+            self._next_listing_at = now + LOSSES_INTERVAL_S
+            self._archiver.spawn(self._list())
+
+    def poll(self) -> None:
+        """Start the checks that are due."""
+        archiver = self._archiver
+        if not (self._suspects or archiver.tier.wanted_check or archiver.repair.damage):
+            return
+        now = archiver.clock.monotonic()
+        if self._is_busy or now < self._retry_at or archiver.remote is None or archiver.has_ended:
+            return
+        if archiver.repair.losses and now >= self._next_listing_at + LOSSES_RECHECK_S:
+            self.list_soon()
+        if self._suspects or archiver.tier.wanted_check:
+            self._is_busy = True
+            archiver.spawn(self._check_objects())
+
+    # -- listings ------------------------------------------------------------------------------------------------------
+
+    async def _list(self) -> None:
+        manifest = self._archiver.state.published
+        event = await self._archiver.bucket.execute(ListAll())
+        if isinstance(event, Listed) and manifest is not None:
+            await self.examine(manifest, event)
+
+    async def examine(self, manifest: Manifest, listed: Listed) -> Listed:
+        """Compare a manifest with a later listing, and return the listing for the protocol's scrub.
+
+        The result is empty if the manifest could not be verified, because the scrub deletes objects on its word.
+        """
+        archiver = self._archiver
+        if RULES.shows_successor(listed.names, archiver.leader_epoch):
+            return listed
+        present = frozenset(listed.names)
+        try:
+            pages = {
+                part.name: await self._read_page(part) for part in manifest.parts if isinstance(part, PageRef)
+            }
+            is_intact = await self._check_metadata(manifest, present)
+            await self._judge(manifest, present, pages)
+        except ObjectStoreError as error:
+            logger.warning("%r: the scrub cannot read the bucket: %s", archiver.partition, error)
+            return Listed(listed.effect, ())
+        archiver.problems.record_verification((self._keys.topic_id, self._keys.partition), Tier.BUCKET)
+        read = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
+        paged = frozenset((*read, *(entry.name for entries in read.values() for entry in entries)))
+        return Listed(listed.effect, listed.names if is_intact else (), paged)
+
+    async def _read_page(self, page: PageRef) -> tuple[Entry, ...] | str:
+        """Return a page's entries, or its `Damage.problem`. The cache is not used. Raises ObjectStoreError."""
+        problem = ""
+        for _ in range(_READS):
+            try:
+                return load_page(page, await self._store.get(page.key(self._keys)))
+            except NoSuchObject:
+                return ""
+            except FormatError as error:
+                problem = str(error)
+        return problem
+
+    async def _check_metadata(self, manifest: Manifest, present: frozenset[Name]) -> bool:
+        """Have the claim and the manifest written again if necessary, and return whether the manifest is intact."""
+        archiver, problem = self._archiver, ""
+        if manifest.name.sequence:
+            try:
+                decode_manifest(await self._store.get(self._keys.key(manifest.name)))
+            except NoSuchObject:
+                problem = "is missing from the bucket"
+            except FormatError as error:
+                problem = f"is damaged ({error})"
+        claim = ClaimName(archiver.leader_epoch)
+        if claim not in present:
+            archiver.restore_metadata(
+                MetadataLost(claim), f"{self._keys.key(claim)} is missing from the bucket"
+            )
+        # A manifest that was replaced meanwhile may have been deleted.
+        if problem and archiver.state.published is manifest:
+            archiver.restore_metadata(
+                MetadataLost(manifest.name), f"{self._keys.key(manifest.name)} {problem}"
+            )
+        return not problem or archiver.state.published is not manifest
+
+    async def _judge(
+        self, manifest: Manifest, present: frozenset[Name], pages: dict[Name, tuple[Entry, ...] | str]
+    ) -> None:
+        """Report the unusable objects of a manifest, and forget those that were put back. Raises ObjectStoreError."""
+        repair = self._archiver.repair
+        found: list[tuple[Name, Part, str]] = []
+        usable: list[Name] = []
+        for part in manifest.parts:
+            entries = (part,) if isinstance(part, Entry) else pages[part.name]
+            if isinstance(entries, str):
+                found.append((part.name, part, entries))
+                continue
+            if isinstance(part, PageRef):
+                usable.append(part.name)
+            for entry in entries:
+                damage = repair.damage.get(entry.name)
+                if not entry.origin and entry.name not in present:
+                    found.append((part.name, entry, ""))
+                elif damage is not None and await self._problem_of(entry, in_full=True) is None:
+                    usable.append(entry.name)
+        repair.forget(usable)
+        await self._report(found)
+
+    async def _report(self, found: list[tuple[Name, Part, str]]) -> None:
+        """Report objects, each with the manifest's part that references it and its problem. Raises ObjectStoreError."""
+        archiver = self._archiver
+        if found and await archiver.bucket.has_successor():
+            return  # the successor may have deleted the objects legitimately
+        published = archiver.state.published
+        if archiver.has_ended or published is None:
+            return
+        # Ignore the parts that were removed, replaced or unspilled meanwhile, because their deletion is legitimate too.
+        current = {part.name for part in published.parts}
+        found = [item for item in found if item[0] in current and item[1].end_offset > published.log_start]
+        if found or archiver.repair.damage or archiver.repair.losses:
+            archiver.repair.add([(part, problem) for _, part, problem in found])
+
+    # -- reads ---------------------------------------------------------------------------------------------------------
+
+    async def _check_objects(self) -> None:
+        archiver, tier = self._archiver, self._archiver.tier
+        try:
+            if suspects := list(self._suspects):
+                found = [
+                    item for records in suspects for item in await self._check_range(*records, in_full=True)
+                ]
+                await self._report(found)
+                for records in suspects:
+                    del self._suspects[records]
+                if self._has_inherited_holds and not archiver.has_ended:
+                    self._has_inherited_holds = False
+                    archiver.repair.add(())
+            if tier.wanted_check and not archiver.has_ended:
+                await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
+        except ObjectStoreError as error:
+            self._retry_at = archiver.clock.monotonic() + RETRY_S
+            logger.info("%r: cannot verify objects, retrying: %s", archiver.partition, error)
+        finally:
+            self._is_busy = False
+
+    async def _check_before_deletion(self, start: int, end: int) -> None:
+        """Verify the objects of records that local retention wants to delete, and let every replica delete them."""
+        archiver = self._archiver
+        manifest = archiver.state.published
+        assert manifest is not None
+        async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=False):
+            if problem is not None:
+                await self._report([(listed_in, part, problem)])
+            # A hold protects the records of an unusable object from now on.
+            if archiver.has_ended or (problem is not None and part.name not in archiver.repair.damage):
+                break
+            archiver.tier.note_checked(part.end_offset)
+        else:
+            archiver.tier.note_checked(min(end, manifest.upload_from))
+        if archiver.tier.wanted_check == end:
+            self._retry_at = archiver.clock.monotonic() + RETRY_S
+
+    async def _check_range(self, start: int, end: int, *, in_full: bool) -> list[tuple[Name, Part, str]]:
+        manifest = self._archiver.state.published
+        assert manifest is not None
+        checked = self._check_parts(manifest, start, end, in_full=in_full)
+        return [
+            (listed_in, part, problem) async for listed_in, part, problem in checked if problem is not None
+        ]
+
+    async def _check_parts(
+        self, manifest: Manifest, start: int, end: int, *, in_full: bool
+    ) -> AsyncIterator[tuple[Name, Part, str | None]]:
+        """Yield the objects of a range as `_report` takes them, with None for an intact one. Raises ObjectStoreError."""
+        start = max(start, manifest.log_start)
+        while start < end and (part := manifest.first_from(start)) is not None and part.start_offset < end:
+            entries = (part,) if isinstance(part, Entry) else await self._read_page(part)
+            if isinstance(entries, str):
+                yield part.name, part, entries
+            else:
+                for entry in entries:
+                    if entry.end_offset > start and entry.start_offset < end:
+                        yield part.name, entry, await self._problem_of(entry, in_full=in_full)
+            start = part.end_offset
+
+    async def _problem_of(self, entry: Entry, *, in_full: bool) -> str | None:
+        """Return an object's `Damage.problem`, or None if it is intact. Raises ObjectStoreError."""
+        archiver = self._archiver
+        if not in_full and archiver.clock.monotonic() < self._uploaded_at.get(entry.name, -FRESH_S) + FRESH_S:
+            return None
+        # Another leader may have had an earlier version, which uploaded batches without verifying them.
+        is_own = entry.name.leader_epoch == archiver.leader_epoch and archiver.state.may_write
+        problem = ""
+        for _ in range(_READS):
+            try:
+                if is_own and archiver.uploader.store_checks and not in_full:
+                    await check_segment(self._store, self._keys, entry)
+                else:
+                    async with archiver.uploader.read_slots:
+                        await check_deeply(self._store, self._keys, entry, None if is_own else BatchCheck)
+            except NoSuchObject:
+                return ""
+            except FormatError as error:
+                problem = str(error)
+            else:
+                return None
+        return problem
