@@ -86,8 +86,15 @@ class Bucket:
         self.links = links
         self.journal = journal
         self.objects: dict[str, bytes] = {}
+        """The objects as they were written. The checks read these."""
+        self.damaged: dict[str, bytes | None] = {}
+        """What brokers get instead of some objects: other bytes, or None for an object that has vanished."""
+        self.before_read: Callable[[], None] = lambda: None
+        self.corrupting: list[str] = []
+        """The next put of each of these kinds of requests stores a flipped bit, and reports success."""
         self.on_stored: Callable[[ParsedKey, bytes], None] | None = None
         self.on_deleted: Callable[[ParsedKey], None] | None = None
+        self.checks_checksums = True
         self.traps: list[Trap] = []
         self.context = contextvars.Context()
         self._rng = rng
@@ -122,6 +129,7 @@ class Bucket:
     def heal(self) -> None:
         """Remove all faults."""
         self.traps.clear()
+        self.corrupting.clear()
         for host in self._hosts.values():
             host.set_faults({}, "")
 
@@ -134,23 +142,39 @@ class Bucket:
         if self._written.setdefault(key, data) != data:
             self.journal.violation("overwritten", f"{short(key)} with other content")
         self.objects[key] = data
+        self.damaged.pop(key, None)
+        if data and (kind := kind_of("put", key)) in self.corrupting:
+            self.corrupting.remove(kind)
+            self.journal.count("uploads corrupted")
+            self.flip_bit(key)
         self._tell(key, lambda parsed: self.on_stored and self.on_stored(parsed, data))
+
+    def flip_bit(self, key: str) -> None:
+        """Damage an object."""
+        data = bytearray(self.objects[key])
+        data[self._rng.randrange(len(data))] ^= 1 << self._rng.randrange(8)
+        self.damaged[key] = bytes(data)
 
     def find(self, key: str) -> bytes:
         """Return an object. Raises NoSuchObject."""
-        try:
-            return self.objects[key]
-        except KeyError:
-            raise NoSuchObject(key) from None
+        self.before_read()
+        data = self.damaged.get(key, self.objects.get(key))
+        if data is None:
+            raise NoSuchObject(key)
+        return data
 
     def list_objects(self, prefix: str, after: str) -> list[ObjectInfo]:
         """See `ObjectStore.list`. All keys are ASCII."""
         keys = sorted(key for key in self.objects if key > after and key.startswith(prefix))
-        return [ObjectInfo(key, len(self.objects[key])) for key in keys]
+        self.before_read()
+        return [
+            ObjectInfo(key, len(self.objects[key])) for key in keys if self.damaged.get(key, b"") is not None
+        ]
 
     def delete(self, keys: Sequence[str]) -> None:
         """Delete the objects that exist."""
         for key in keys:
+            self.damaged.pop(key, None)
             if self.objects.pop(key, None) is not None:
                 self._tell(key, lambda parsed: self.on_deleted and self.on_deleted(parsed))
 
@@ -223,11 +247,12 @@ class _Way:
         self._host = host
         self._rng = rng
 
-    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         data = b"".join(pieces(as_source(content)))
         await self._ask("put", key, lambda: self._bucket.put(key, data, if_absent=if_absent), writes=True)
+        return self._bucket.checks_checksums
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

@@ -72,11 +72,13 @@ class TierProbes:
             if partition.leadership is not before:
                 self.check(self._name(partition))
 
-        def watched_authorize(tier: PartitionTier, offset: int, segment_key: str) -> None:
+        def watched_authorize(
+            tier: PartitionTier, offset: int, segment_key: str, *, is_copy: bool = False
+        ) -> None:
             name = parse_log_directory(tier._log.directory.rpartition("/")[2])
             if name is not None and name[0] in self.ledger.journal.unclean:
                 self.ledger.releases(name, offset)
-            authorize(tier, offset, segment_key)
+            authorize(tier, offset, segment_key, is_copy=is_copy)
 
         few_entries = partial(Context, tail_entries=TAIL_ENTRIES, page_entries=PAGE_ENTRIES)
         wrapped: list[tuple[Any, str, Any, Any]] = [

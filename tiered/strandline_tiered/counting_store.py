@@ -9,16 +9,20 @@ classes, taxes and other users of the bucket.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, fields, replace
+from typing import NamedTuple
 
 from strandline_tiered.object_store import (
     Content,
+    InvalidKey,
     NoSuchObject,
     ObjectExists,
     ObjectInfo,
     ObjectStore,
     ObjectStoreError,
+    Rejected,
+    SourceFailed,
     as_source,
 )
 
@@ -30,12 +34,20 @@ KEYS_PER_LIST = 1000
 KEYS_PER_DELETE = 1000
 
 
+class FailingOperation(NamedTuple):
+    """The requests of one operation that have failed in a row, and the error of the first."""
+
+    count: int
+    error: ObjectStoreError
+
+
 @dataclass(slots=True)
 class RequestCounts:
     """Requests and bytes since startup. `gets` includes HEAD, and a failed request also counts under its own type.
 
     `responses` counts the requests that prove the bucket usable: successes, `NoSuchObject` and `ObjectExists`.
-    `last_failure` is the message of the most recent other error. Neither field affects the cost.
+    `last_failure` is the message of the most recent other error. `failing` has the operations (put, get, list, delete)
+    whose last request failed, and `on_rejected` is called when a rejection adds one. These fields do not affect the cost.
     """
 
     puts: int = 0
@@ -47,6 +59,8 @@ class RequestCounts:
     failures: int = 0
     responses: int = field(default=0, compare=False)
     last_failure: str = field(default="", compare=False)
+    failing: dict[str, FailingOperation] = field(default_factory=dict, compare=False)
+    on_rejected: Callable[[], None] | None = field(default=None, compare=False)
 
     def copy(self) -> RequestCounts:
         """Return a snapshot of the counts."""
@@ -54,7 +68,7 @@ class RequestCounts:
 
     def since(self, earlier: RequestCounts) -> RequestCounts:
         """Return the increase since the snapshot `earlier`."""
-        counted = [member.name for member in fields(self) if member.name != "last_failure"]
+        counted = [member.name for member in fields(self) if member.type == "int"]
         return RequestCounts(**{name: getattr(self, name) - getattr(earlier, name) for name in counted})
 
 
@@ -67,21 +81,31 @@ class CountingStore:
         self.counts = RequestCounts()
 
     @contextlib.contextmanager
-    def _outcome(self) -> Iterator[None]:
+    def _outcome(self, operation: str) -> Iterator[None]:
         """Count the outcome of a request."""
         try:
             yield
         except BaseException as error:
-            self._failed(error)
+            self._failed(operation, error)
             raise
-        self.counts.responses += 1
+        self._responded(operation)
 
-    def _failed(self, error: BaseException) -> None:
-        self.counts.failures += 1
+    def _responded(self, operation: str) -> None:
+        self.counts.responses += 1
+        self.counts.failing.pop(operation, None)
+
+    def _failed(self, operation: str, error: BaseException) -> None:
+        counts = self.counts
+        counts.failures += 1
         if isinstance(error, NoSuchObject | ObjectExists):
-            self.counts.responses += 1
+            self._responded(operation)
         elif isinstance(error, ObjectStoreError):
-            self.counts.last_failure = str(error)
+            counts.last_failure = str(error)
+            if not isinstance(error, SourceFailed | InvalidKey):
+                count, first = counts.failing.get(operation, (0, error))
+                counts.failing[operation] = FailingOperation(count + 1, first)
+                if not count and isinstance(error, Rejected) and counts.on_rejected is not None:
+                    counts.on_rejected()
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
@@ -89,13 +113,13 @@ class CountingStore:
         parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
         self.counts.puts += parts if parts == 1 else parts + 2
         self.counts.bytes_put += source.size
-        with self._outcome():
+        with self._outcome("put"):
             return await self._store.put(key, source, if_absent=if_absent)
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""
         self.counts.gets += 1
-        with self._outcome():
+        with self._outcome("get"):
             data = await self._store.get(key, start, end)
         self.counts.bytes_got += len(data)
         return data
@@ -103,7 +127,7 @@ class CountingStore:
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`. It is billed as a GET."""
         self.counts.gets += 1
-        with self._outcome():
+        with self._outcome("get"):
             return await self._store.head(key)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
@@ -117,10 +141,10 @@ class CountingStore:
         except GeneratorExit:
             raise
         except BaseException as error:
-            self._failed(error)
+            self._failed("list", error)
             raise
         else:
-            self.counts.responses += 1
+            self._responded("list")
         finally:
             self.counts.lists += found == 0
 
@@ -128,13 +152,13 @@ class CountingStore:
         """See `ObjectStore.copy`. It is billed like a put, but causes no traffic."""
         parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
         self.counts.puts += parts if parts == 1 else parts + 2
-        with self._outcome():
+        with self._outcome("put"):
             await self._store.copy(source, key)
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
         self.counts.deletes += -(-len(keys) // KEYS_PER_DELETE)
-        with self._outcome():
+        with self._outcome("delete"):
             await self._store.delete(keys)
 
     async def close(self) -> None:

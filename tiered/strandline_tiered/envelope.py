@@ -80,6 +80,11 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
     return body
 
 
+def check_envelope(data: bytes) -> None:
+    """Raise FormatError unless an object of any kind and version matches its checksum."""
+    unseal(data[:4].decode("ascii", "replace").encode("ascii", "replace"), 0xFFFF, data)
+
+
 def version_of(data: bytes) -> int:
     """Return the version of an object that `unseal` has accepted."""
     version: int = _HEAD.unpack_from(data)[1]

@@ -52,8 +52,8 @@ def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:
 
 
 def readable_from(losses: Iterable[Loss], log_start: int) -> int:
-    """Return the first offset at or after `log_start` that is not lost. `losses` must be sorted."""
+    """Return the first offset at or after `log_start` whose object is not missing. `losses` must be sorted."""
     for loss in losses:
-        if loss.start_offset <= log_start < loss.end_offset:
+        if loss.start_offset <= log_start < loss.end_offset and not loss.problem:
             log_start = loss.end_offset
     return log_start

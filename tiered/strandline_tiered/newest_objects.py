@@ -20,7 +20,7 @@ from typing import NamedTuple, TypeVar
 from uuid import UUID
 
 from strandline_tiered.cluster_record import ClusterRecord, decode_record
-from strandline_tiered.envelope import FormatError
+from strandline_tiered.envelope import FormatError, check_envelope
 from strandline_tiered.keys import (
     OFFSETS,
     TOPIC_MANIFESTS,
@@ -35,7 +35,7 @@ from strandline_tiered.keys import (
     parse_record_key,
     records_prefix,
 )
-from strandline_tiered.object_store import NoSuchObject, ObjectStore, Unavailable
+from strandline_tiered.object_store import NoSuchObject, ObjectStore, Unavailable, put_verified
 from strandline_tiered.offsets_snapshot import HEAD_BYTES, OffsetsSnapshot, decode_offsets, peek_end_offset
 from strandline_tiered.topic_manifest import (
     FINAL,
@@ -87,6 +87,17 @@ async def load_newest(
             # The object was collected after the listing, so a newer one exists.
             continue
     raise Unavailable(f"{key} is listed, but was deleted or replaced before each attempt to read it")
+
+
+async def problem_of(store: ObjectStore, key: str) -> str:
+    """Return a clause that says how a small object is unusable, or an empty string. Raises Rejected, Unavailable."""
+    try:
+        check_envelope(await store.get(key))
+    except NoSuchObject:
+        return f"{key} is missing from the bucket"
+    except FormatError as error:
+        return f"{key} is damaged ({error})"
+    return ""
 
 
 async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
@@ -182,7 +193,7 @@ async def write_topic_manifest(store: ObjectStore, topic: TopicKeys, manifest: T
     assert (manifest.topic, manifest.topic_id) == (topic.topic, topic.topic_id), (
         "the keys belong to this topic"
     )
-    await store.put(topic.key(manifest.name), (encode_topic_manifest(manifest),))
+    await put_verified(store, topic.key(manifest.name), (encode_topic_manifest(manifest),))
 
 
 async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: TopicManifestName) -> int:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from strandline_tiered.counting_store import CountingStore, RequestCounts
 from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.long_keys import LongKeyStore
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 
@@ -51,7 +52,7 @@ def open_bucket(
             ca_file=ca_file,
             credentials_directory=credentials_directory,
         )
-        store = S3Store(config)
+        store = LongKeyStore(S3Store(config))
         part_bytes = config.part_bytes
     elif "://" in bucket or not bucket:
         raise ValueError(f"{bucket!r} is neither a directory nor s3://NAME[/PREFIX]")

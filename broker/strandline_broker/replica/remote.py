@@ -27,9 +27,9 @@ class RemoteCorrupt(RemoteError):  # noqa: N818 - names what was found
 
 
 class RemoteGone(RemoteCorrupt):
-    """An object in the manifest is missing from the bucket, because it is lost or a later leader has deleted it.
+    """An object in the manifest is missing or damaged, but its records are not known to be lost.
 
-    Only a deposed leader encounters the second case, and its successor can serve the request.
+    The object may be repaired, or a later leader has deleted it and can serve the request.
     """
 
 
@@ -58,6 +58,11 @@ class OffsetAt(NamedTuple):
 
 class RemoteLog(Protocol):
     """The records of one partition in the bucket, from the log start to `end_offset`, per the leader's manifest."""
+
+    @property
+    def log_start(self) -> int:
+        """The first offset that retention or DeleteRecords has not deleted."""
+        ...
 
     @property
     def end_offset(self) -> int:

@@ -150,7 +150,9 @@ class RemoteReads:
         except NotRemote as error:
             self._failing_since = None
             read.error = KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, str(error))
-            if partition.tier is not None and partition.tier.holds(offset):
+            # The manifest's log start rises before the local one, which waits for the manifest's confirmation.
+            is_expired = offset < remote.log_start
+            if partition.tier is not None and partition.tier.holds(offset) and not is_expired:
                 text = (
                     f"{partition!r}: offset {offset} is neither on the local disk nor in the bucket: {error}"
                 )

@@ -207,6 +207,8 @@ class PartitionTier:
         log, end = self._log, self.tiered_through
         if fetch_offset < log.start_offset:
             return True
+        if self._bounds.held_from < end and last_fetched_epoch >= 0:
+            return False  # the follower's log may have records that the bucket has lost
         if log.config.compact:
             # Every replica copies the whole local log. A new one needs the state of any earlier records in the bucket.
             return last_fetched_epoch < 0 and fetch_offset == log.start_offset
@@ -225,6 +227,11 @@ class PartitionTier:
     def guard(self) -> DeletionGuard:
         """The limits on local deletion. A new leader starts with those that it received as a follower."""
         return self._bounds.guard
+
+    @property
+    def held_from(self) -> int:
+        """The first offset that this replica must keep because of a hold, or the largest possible offset."""
+        return self._bounds.held_from
 
     @property
     def wanted_check(self) -> int:

@@ -679,7 +679,7 @@ class Archiver:
         OSError, CorruptBatch.
         """
         log = self.partition.log
-        offset = max(self.tier.tiered_through, log.start_offset)
+        offset = max(min(self.tier.tiered_through, self.tier.held_from), log.start_offset)
         epochs = tuple(entry for entry in log.epochs.entries if entry[1] < offset)
         segments, snapshots = log.segments[: log.segment_of(offset) + 1], list(log.snapshots)
         producers = await self._loop.run_in_executor(

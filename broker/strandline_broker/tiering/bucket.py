@@ -570,6 +570,7 @@ class BucketKeeper:
             interval_s=config.tiering_offsets_snapshot_interval_ms / 1000,
             clock=clock,
             rng=rng,
+            problems=tiering.problems,
         )
         self.topics = TopicRecorder(
             tiering.store,
@@ -579,6 +580,7 @@ class BucketKeeper:
             incarnation=tiering.incarnation,
             clock=clock,
             rng=rng,
+            problems=tiering.problems,
         )
         self.record = ClusterRecorder(
             config,
@@ -589,7 +591,9 @@ class BucketKeeper:
             incarnation=tiering.incarnation,
             clock=clock,
             rng=rng,
+            problems=tiering.problems,
         )
+        self._scrub_interval_s = config.tiering_scrub_interval_ms / 1000
         self.sweeper = TopicSweeper(
             tiering.store,
             tiering.cluster_id,
@@ -604,8 +608,19 @@ class BucketKeeper:
         """Start the background work, which runs until `tasks` are cancelled."""
         tasks.keep(self.topics.run)
         tasks.keep(self.record.run)
+        tasks.keep(self._scrub_forever)
         tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
+
+    async def _scrub_forever(self) -> None:
+        """Verify the newest objects that this broker has written, because a restore never falls back to older ones."""
+        while True:
+            await asyncio.sleep(self._scrub_interval_s)
+            for writer in (self.record, self.snapshots, self.topics):
+                try:
+                    await writer.verify()
+                except ObjectStoreError as error:
+                    logger.warning("the scrub cannot read the bucket: %s", error)
 
     async def before_stop(self) -> None:
         """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""

@@ -167,6 +167,11 @@ class BucketLog:
         """Called with an offset whose object or page fails its checksum."""
 
     @property
+    def log_start(self) -> int:
+        """See `RemoteLog.log_start`."""
+        return self.manifest.log_start
+
+    @property
     def end_offset(self) -> int:
         """See `RemoteLog.end_offset`."""
         return self.manifest.end_offset
@@ -185,7 +190,8 @@ class BucketLog:
 
     def _check_lost(self, offset: int) -> None:
         for loss in self.losses:
-            if loss.start_offset <= offset < loss.end_offset:
+            # The intact blocks of a damaged object stay readable.
+            if loss.start_offset <= offset < loss.end_offset and not loss.problem:
                 is_first = offset < self._readable_from
                 raise RemoteLost(
                     f"records {loss.start_offset} to {loss.end_offset - 1} are lost: {loss.key} is gone from the bucket",
@@ -279,9 +285,12 @@ class BucketLog:
                 self.on_gone()
             raise RemoteGone(f"{error} is gone from the bucket") from error
         except FormatError as error:
-            if self.on_corrupt is not None:
-                self.on_corrupt(offset)
-            raise RemoteCorrupt(str(error)) from error
+            is_lost = any(loss.start_offset <= offset < loss.end_offset for loss in self.losses)
+            if is_lost or self.on_corrupt is None:
+                raise RemoteCorrupt(str(error)) from error
+            # Clients retry until the object is repaired, or until it is certain that no replica has a copy.
+            self.on_corrupt(offset)
+            raise RemoteGone(str(error)) from error
         except ObjectStoreError as error:
             raise RemoteUnavailable(str(error)) from error
 

@@ -10,11 +10,14 @@ an outage and its end. For an idle bucket this costs one GET per `QUIET_S`, whic
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.lease_keeper import LeaseLost, micro_time
 from strandline_broker.cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
+from strandline_broker.problems import Kind
 from strandline_tiered.object_store import NoSuchObject, ObjectStoreError, Rejected
 from strandline_tiered.probe import PROBE_PREFIX
 from strandline_tiered.protocol import ArchiverPhase
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 5.0
+MIN_POLL_INTERVAL_S: Final = 0.5
 QUIET_S: Final = 30.0
 """Time without a response before the bucket is pinged. An idle broker or a burst of 503 errors is not an outage."""
 PING_TIMEOUT_S: Final = 10.0
@@ -37,6 +41,10 @@ MIN_LATE_MARGIN_MS: Final = 60_000
 """An upload is late at twice the age at which segments are rolled, or a minute after that age if that is later."""
 RECOVERY_FRACTION: Final = 0.75
 """Fraction of the late threshold below which uploads count as up to date again."""
+FAILING_AFTER_S: Final = 20.0
+"""How long one operation must keep failing before it is reported. A rejection is reported at once."""
+FAILING_UNTIL_S: Final = 120.0
+"""An operation that was not retried for this long is no longer needed, and no longer reported."""
 _ANNOUNCE_TIMEOUT_S: Final = 10.0
 _MISSING_KEY: Final = f"{PROBE_PREFIX}/nothing"
 _UNAVAILABLE: Final = "Unavailable"
@@ -73,6 +81,11 @@ class BucketFindings:
         if count > self._responses:
             self._responses, self._responded_at, self._responded_at_ms = count, now, now_ms
             self._unavailable_since, self._failure = "", ("", "")
+
+    @property
+    def responded_at(self) -> float:
+        """When the last response was noticed."""
+        return self._responded_at
 
     def needs_ping(self, now: float) -> bool:
         """Whether to ping the bucket, because it is unavailable or has not responded recently."""
@@ -130,6 +143,8 @@ class BucketWatch:
         self._lease_keeper = lease_keeper
         self._clock = clock
         self.findings = BucketFindings(max_unuploaded_age_ms, clock.monotonic(), clock.now_ms())
+        # For each failing operation: its count of failures, when it began to fail, and when that count last grew.
+        self._failing: dict[str, tuple[int, float, float]] = {}
 
     @property
     def is_usable(self) -> bool | None:
@@ -144,8 +159,14 @@ class BucketWatch:
             group.create_task(self._poll_forever())
 
     async def _poll_forever(self) -> None:
+        rejected = asyncio.Event()
+        self._tiering.counts.on_rejected = rejected.set
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(MIN_POLL_INTERVAL_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL_S - MIN_POLL_INTERVAL_S):
+                    await rejected.wait()
+            rejected.clear()
             await self.poll()
 
     async def poll(self) -> None:
@@ -156,6 +177,7 @@ class BucketWatch:
             await self._ping()
         self._check_partitions()
         report = self.findings.report(tiering.capabilities, self._pressure.level.value)
+        report = replace(report, failing=self._check_operations(is_reachable=not report.unreachable_since))
         former = self._lease_keeper.lease.storage
         if report != former:
             self._log(former, report)
@@ -177,6 +199,30 @@ class BucketWatch:
             why = tiering.counts.last_failure or f"no response within {PING_TIMEOUT_S:.0f} s"
             self.findings.record_failure(_UNAVAILABLE, why)
         self.findings.record_responses(tiering.counts.responses, clock.monotonic(), clock.now_ms())
+
+    def _check_operations(self, *, is_reachable: bool) -> str:
+        """Report the operations that keep failing while others succeed, and return their names."""
+        tiering, now = self._tiering, self._clock.monotonic()
+        reported = []
+        for operation in sorted({*self._failing, *tiering.counts.failing}):
+            failing, former = tiering.counts.failing.get(operation), self._failing.pop(operation, None)
+            count, since, seen_at = former or (0, now, now)
+            if failing is not None and failing.count != count:
+                count, seen_at = failing.count, now
+            if failing is not None and now < seen_at + FAILING_UNTIL_S:
+                self._failing[operation] = count, since, seen_at
+                is_rejected = isinstance(failing.error, Rejected)
+                is_lasting = seen_at >= since + FAILING_AFTER_S and self.findings.responded_at > since
+                if is_reachable and (is_rejected or is_lasting):
+                    what = "denies" if is_rejected else "keeps failing"
+                    cause = f"the bucket {what} {operation} requests: {failing.error}"
+                    tiering.problems.report(Kind.BUCKET_OPERATION_FAILING, cause, key=operation)
+                    reported.append(operation)
+                    continue
+            else:
+                tiering.counts.failing.pop(operation, None)
+            tiering.problems.clear(Kind.BUCKET_OPERATION_FAILING, key=operation)
+        return ",".join(reported)
 
     def _check_partitions(self) -> None:
         oldest_ms = stuck = 0

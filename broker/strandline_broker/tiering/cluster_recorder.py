@@ -43,6 +43,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
+from strandline_broker.problems import Kind, Problems, Tier
 from strandline_tiered.cluster_record import (
     REFRESH_INTERVAL_MS,
     BlockedFlush,
@@ -53,8 +54,8 @@ from strandline_tiered.cluster_record import (
 )
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import RecordName
-from strandline_tiered.newest_objects import collect_records, load_newest_record
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.newest_objects import collect_records, load_newest_record, problem_of
+from strandline_tiered.object_store import ObjectStoreError, put_verified
 
 if TYPE_CHECKING:
     import random
@@ -77,6 +78,9 @@ TOPICS_INTERVAL_S = 10.0
 """Minimum interval between two lists of Topics, which are large while a client creates thousands."""
 BLOCKED_FLUSH_INTERVAL_S = 3.0
 """Interval at which the problems of an unfinished flush are recorded."""
+COLLECT_RETRY_S = 30.0
+REPORT_AFTER_FAILURES = 5
+_PROBLEM_KEY = "cluster record"
 _CREDENTIALS = "/credentials"
 """Stands for the Secret of the credentials among the names of AccessRules objects, which contain no slash."""
 _UNFINISHED = (FlushPhase.UPLOADING, FlushPhase.VERIFYING)
@@ -96,7 +100,9 @@ class ClusterRecorder:
         incarnation: str,
         clock: Clock,
         rng: random.Random,
+        problems: Problems | None = None,
     ) -> None:
+        self._problems = problems if problems is not None else Problems(clock.now_ms)
         self._config = config
         self._bucket = bucket
         self._cluster_id = cluster_id
@@ -110,6 +116,11 @@ class ClusterRecorder:
         self._sequence = itertools.count(1)
         self._epoch: int | None = None
         self._refresh_at = 0.0
+        # The name of the last record that this broker stored, and when to retry the deletion of the older ones.
+        self._name: RecordName | None = None
+        self._collect_at: float | None = None
+        # Why the stored record must be replaced, if it is unusable.
+        self._damage = ""
         # When each vanished AccessRules object, or the Secret of the credentials, was first missed.
         self._absent_since: dict[str, float] = {}
         self._client_topics: set[str] = set()
@@ -123,6 +134,7 @@ class ClusterRecorder:
     async def run(self) -> None:
         """Write until cancelled."""
         stop_listening = self._view.on_change(self._on_change)
+        failures_in_a_row = 0
         try:
             while True:
                 self._changed.clear()
@@ -131,8 +143,16 @@ class ClusterRecorder:
                 except (ObjectStoreError, StoreError, UnsupportedVersion) as error:
                     self.failures += 1
                     logger.warning("cannot write the cluster record to the bucket, retrying: %s", error)
+                    failures_in_a_row += 1
+                    if failures_in_a_row == REPORT_AFTER_FAILURES:
+                        cause = (
+                            f"the cluster record, which holds the access state, cannot be written: {error}"
+                        )
+                        self._problems.report(Kind.UPLOADS_FAILING, cause, key=_PROBLEM_KEY)
                     await asyncio.sleep(self._backoff.next_s())
                     continue
+                failures_in_a_row = 0
+                self._problems.clear(Kind.UPLOADS_FAILING, key=_PROBLEM_KEY)
                 self._backoff.reset()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._idle_s()):
@@ -145,6 +165,8 @@ class ClusterRecorder:
         if self.epoch is None:
             return None
         due_at = min([self._refresh_at, *(since + ABSENCE_S for since in self._absent_since.values())])
+        if self._collect_at is not None:
+            due_at = min(due_at, self._collect_at)
         if self._topics_due_at is not None:
             due_at = min(due_at, self._topics_due_at)
         if flush_of(self._view.state).phase in _UNFINISHED:
@@ -191,15 +213,47 @@ class ClusterRecorder:
                 self._without_password = _users_without_password(self.stored)
             wanted = await self._build_record(cluster)
             if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
+                if self._collect_at is not None and self._clock.monotonic() >= self._collect_at:
+                    await self._collect()
                 return True
             # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
             self._refresh_at = 0.0
             name = RecordName(epoch, next(self._sequence))
-            await self._bucket.put(name.key(self._cluster_id), (encode_record(wanted),))
+            await put_verified(self._bucket, name.key(self._cluster_id), (encode_record(wanted),))
             self.stored = wanted
-            await collect_records(self._bucket, self._cluster_id, name)
+            self._name = name
+            self._note_repair()
+            await self._collect()
             self._refresh_at = self._clock.monotonic() + REFRESH_INTERVAL_MS / 1000
             return True
+
+    async def _collect(self) -> None:
+        """Delete the older records. A failure is retried later, and does not affect the record that is stored."""
+        assert self._name is not None
+        try:
+            await collect_records(self._bucket, self._cluster_id, self._name)
+        except ObjectStoreError as error:
+            self.failures += 1
+            self._collect_at = self._clock.monotonic() + COLLECT_RETRY_S
+            logger.warning("cannot delete older cluster records, retrying: %s", error)
+        else:
+            self._collect_at = None
+
+    async def verify(self) -> None:
+        """Have the record written again if it is missing or damaged. Raises ObjectStoreError."""
+        name = self._name
+        if name is not None and name.epoch == self.epoch:
+            problem = await problem_of(self._bucket, name.key(self._cluster_id))
+            if problem and name == self._name:
+                logger.error("%s; writing it again", problem)
+                self._damage, self._refresh_at = problem, 0.0
+                self._changed.set()
+
+    def _note_repair(self) -> None:
+        topic = self._view.topic_by_name(CONSUMER_OFFSETS)
+        if self._damage and topic is not None:
+            self._problems.record_repair((topic.topic_id, 0), Tier.BUCKET, f"replaced because {self._damage}")
+        self._damage = ""
 
     async def _load(self) -> ClusterRecord | None:
         try:

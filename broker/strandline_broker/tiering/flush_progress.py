@@ -116,7 +116,7 @@ class FlushProgress:
         if isinstance(result, _Waiting):
             return result
         if duty.partition == 0 and not self._keeper.topics.is_current(part):
-            return _Waiting(_BUCKET_FAILS if self._keeper.topics.is_failing else "")
+            return _Waiting(_BUCKET_FAILS if self._keeper.topics.is_failing(part.topic_id) else "")
         # A restore omits deleted topics, and their purge must not change the digest.
         return _Flushed() if part.deleting else result
 

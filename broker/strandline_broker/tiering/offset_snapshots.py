@@ -28,10 +28,11 @@ from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.log.epochs import LeaderEpochs
+from strandline_broker.problems import Kind, Problems, Tier
 from strandline_tiered.flush_digest import offsets_digest
 from strandline_tiered.keys import OffsetsName, PartitionKeys
-from strandline_tiered.newest_objects import collect_offsets
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.newest_objects import collect_offsets, problem_of
+from strandline_tiered.object_store import ObjectStoreError, put_verified
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsEncoder, encode_topic
 from strandline_tiered.share_ranges import encode_ranges
 
@@ -61,6 +62,8 @@ COLLECT_EVERY = 10
 """A leader collects older snapshots after its first snapshot, and then once in this many."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
+REPORT_AFTER_FAILURES = 4
+_PROBLEM_KEY = "offsets snapshot"
 _SORT_RUN_LENGTH = 4096
 _PAUSE_EVERY = 256
 # The format cannot store a larger partition number. See `_as_committed`.
@@ -71,13 +74,16 @@ _MAX_PARTITION = (1 << 31) - 1
 class _Progress:
     """The state of one slot. `written_changes` is `offset_changes` at the last stored snapshot, or -1 before the first.
 
-    `digest` is the flush digest of that snapshot.
+    `digest` is the flush digest of that snapshot, `key` its key, and `damage` says why it is unusable, if it is.
     """
 
     due_at: float
     backoff: Backoff
     written_changes: int = -1
     digest: int = 0
+    key: str = ""
+    damage: str = ""
+    failures_in_a_row: int = 0
     is_failing: bool = False
     stale_since: float | None = None
     written: int = 0
@@ -99,8 +105,10 @@ class OffsetSnapshots:
         interval_s: float,
         clock: Clock,
         rng: random.Random,
+        problems: Problems | None = None,
     ) -> None:
         """`slots` returns the active slots. Snapshots are written only in epochs assigned to this `incarnation`."""
+        self._problems = problems if problems is not None else Problems(clock.now_ms)
         self._store = store
         self._cluster_id = cluster_id
         self._incarnation = incarnation
@@ -165,6 +173,9 @@ class OffsetSnapshots:
                 await self._write(slot, progress)
             except ObjectStoreError as error:
                 delay_s = self._defer(progress)
+                if progress.failures_in_a_row == REPORT_AFTER_FAILURES:
+                    cause = f"the snapshot of group offsets cannot be written: {error}"
+                    self._problems.report(Kind.UPLOADS_FAILING, cause, _id_of(slot), key=_PROBLEM_KEY)
                 logger.warning(
                     "%r: cannot write the offsets snapshot, retrying in %.0f s: %s",
                     slot.partition,
@@ -178,9 +189,24 @@ class OffsetSnapshots:
     def _defer(self, progress: _Progress) -> float:
         self.failures += 1
         progress.is_failing = True
+        progress.failures_in_a_row += 1
         delay_s = progress.backoff.next_s()
         progress.due_at = self._clock.monotonic() + delay_s
         return delay_s
+
+    async def verify(self) -> None:
+        """Have the snapshots written again that are missing or damaged. Raises ObjectStoreError."""
+        for slot, progress in list(self._progress.items()):
+            key = progress.key
+            problem = await problem_of(self._store, key) if key else ""
+            if problem and key == progress.key and self._may_write(slot):
+                logger.error("%r: %s; writing it again", slot.partition, problem)
+                progress.damage, progress.key, progress.written_changes, progress.due_at = (
+                    problem,
+                    "",
+                    -1,
+                    0.0,
+                )
 
     async def write_all(self) -> None:
         """Write all changed snapshots before shutdown, even if they are not due. Raises ObjectStoreError."""
@@ -238,7 +264,11 @@ class OffsetSnapshots:
             if encoded is None:
                 return
             parts, digest = encoded
-            await self._store.put(keys.key(name), parts)
+            await put_verified(self._store, keys.key(name), parts)
+            if progress.damage:
+                self._problems.record_repair(_id_of(slot), Tier.BUCKET, f"replaced because {progress.damage}")
+            self._problems.clear(Kind.UPLOADS_FAILING, _id_of(slot), key=_PROBLEM_KEY)
+            progress.key, progress.damage, progress.failures_in_a_row = keys.key(name), "", 0
             self.written += 1
             self.written_bytes += sum(map(len, parts))
             progress.written_changes, progress.stale_since = changes, None
@@ -332,6 +362,10 @@ class Capture:
         async for group in _in_order(groups, time_slice):
             encoder.add_group(group, groups.pop(group))
         return Encoded(encoder.finish(), digest, invalid_count)
+
+
+def _id_of(slot: OffsetsSlot) -> tuple[UUID, int]:
+    return UUID(bytes=slot.partition.topic_id), slot.partition.index
 
 
 def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:

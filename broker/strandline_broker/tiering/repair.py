@@ -258,10 +258,9 @@ class BucketRepair:
         archiver, remote = self._archiver, self._archiver.remote
         assert remote is not None, "losses come from a loaded manifest"
         former, self.losses = self.losses, losses
-        # The intact blocks of a damaged object stay readable.
-        remote.losses = tuple(loss for loss in losses if not loss.problem)
+        remote.losses = losses
         log_start = remote.manifest.log_start
-        readable = readable_from(remote.losses, log_start)
+        readable = readable_from(losses, log_start)
         archiver.tier.lost_until = readable if readable > log_start else 0
         known_ends = {loss.end_offset for loss in former}
         for loss in [loss for loss in losses if loss.end_offset not in known_ends][:MAX_LOGGED]:

@@ -17,7 +17,8 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import ClaimName
 from strandline_tiered.manifest import Entry, PageRef
-from strandline_tiered.manifest_format import decode_manifest, load_page
+from strandline_tiered.manifest_format import load_page
+from strandline_tiered.newest_objects import problem_of
 from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
 from strandline_tiered.protocol_messages import ListAll, Listed, MetadataLost
 from strandline_tiered.protocol_rules import RULES
@@ -140,14 +141,10 @@ class BucketScrub:
 
     async def _check_metadata(self, manifest: Manifest, present: frozenset[Name]) -> bool:
         """Have the claim and the manifest written again if necessary, and return whether the manifest is intact."""
-        archiver, problem = self._archiver, ""
-        if manifest.name.sequence:
-            try:
-                decode_manifest(await self._store.get(self._keys.key(manifest.name)))
-            except NoSuchObject:
-                problem = "is missing from the bucket"
-            except FormatError as error:
-                problem = f"is damaged ({error})"
+        archiver = self._archiver
+        problem = (
+            await problem_of(self._store, self._keys.key(manifest.name)) if manifest.name.sequence else ""
+        )
         claim = ClaimName(archiver.leader_epoch)
         if claim not in present:
             archiver.restore_metadata(
@@ -155,9 +152,7 @@ class BucketScrub:
             )
         # A manifest that was replaced meanwhile may have been deleted.
         if problem and archiver.state.published is manifest:
-            archiver.restore_metadata(
-                MetadataLost(manifest.name), f"{self._keys.key(manifest.name)} {problem}"
-            )
+            archiver.restore_metadata(MetadataLost(manifest.name), problem)
         return not problem or archiver.state.published is not manifest
 
     async def _judge(

@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+from collections import Counter
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
@@ -29,9 +30,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
 from strandline_broker.cluster.transitions import target_of
+from strandline_broker.problems import Kind, Problems, Tier
 from strandline_tiered.keys import TopicKeys, TopicManifestName
 from strandline_tiered.newest_objects import (
     collect_topic_manifests,
+    problem_of,
     sweep_if_needed,
     sweep_purged,
     write_topic_manifest,
@@ -66,6 +69,8 @@ SETTLE_S = 0.2
 """Delay before writing, because the slices of a topic change one after another."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
+REPORT_AFTER_FAILURES = 4
+_PROBLEM_KEY = "topic manifest"
 
 
 class TopicRecorder:
@@ -81,7 +86,9 @@ class TopicRecorder:
         incarnation: str,
         clock: Clock,
         rng: random.Random,
+        problems: Problems | None = None,
     ) -> None:
+        self._problems = problems if problems is not None else Problems(clock.now_ms)
         self._store = store
         self._cluster_id = cluster_id
         self._view = view
@@ -101,8 +108,25 @@ class TopicRecorder:
         """Number of failed writes and collections."""
         self.pending = 0
         """Number of topics whose manifest in the bucket is out of date."""
-        self.is_failing = False
-        """Whether the last write failed."""
+        # The failed writes in a row of each due topic, and why the stored manifests of some topics are unusable.
+        self._failures: Counter[UUID] = Counter()
+        self._damage: dict[UUID, str] = {}
+
+    def is_failing(self, topic_id: UUID) -> bool:
+        """Whether the last write of a topic's manifest failed."""
+        return topic_id in self._failures
+
+    async def verify(self) -> None:
+        """Have the manifests written again that are missing or damaged. Raises ObjectStoreError."""
+        for topic_id, manifest in list(self._stored.items()):
+            key = TopicKeys(self._cluster_id, manifest.topic, topic_id).key(manifest.name)
+            problem = await problem_of(self._store, key)
+            if problem and self._stored.get(topic_id) is manifest and topic_id not in self._view.purged_ids:
+                logger.error("%s; writing it again", problem)
+                del self._stored[topic_id]
+                self._damage[topic_id] = problem
+                self._due_names.add(manifest.topic)
+                self._changed.set()
 
     def is_current(self, head: PartitionSet) -> bool:
         """Whether this broker has stored a topic's manifest as the view shows it. `head` is the topic's first slice."""
@@ -158,6 +182,10 @@ class TopicRecorder:
             if not is_recorded(manifest, self._stored.get(topic_id))
         ]
         self._due_names = {manifest.topic for manifest in due}
+        for topic_id in {*self._failures, *self._damage} - {manifest.topic_id for manifest in due}:
+            del self._failures[topic_id]
+            self._damage.pop(topic_id, None)
+            self._problems.clear(Kind.UPLOADS_FAILING, (topic_id, 0), key=_PROBLEM_KEY)
         self.pending = len(due)
         return due
 
@@ -180,10 +208,14 @@ class TopicRecorder:
             await write_topic_manifest(self._store, keys, manifest)
         except ObjectStoreError as error:
             self.failures += 1
-            self.is_failing = True
+            self._failures[wanted.topic_id] += 1
+            if self._failures[wanted.topic_id] == REPORT_AFTER_FAILURES:
+                cause = f"the topic's manifest, which a restore needs, cannot be written: {error}"
+                self._problems.report(Kind.UPLOADS_FAILING, cause, (wanted.topic_id, 0), key=_PROBLEM_KEY)
             logger.warning("cannot write the manifest of topic %s: %s", wanted.topic, error)
             return
-        self.is_failing = False
+        if problem := self._damage.pop(wanted.topic_id, ""):
+            self._problems.record_repair((wanted.topic_id, 0), Tier.BUCKET, f"replaced because {problem}")
         self.written += 1
         self._stored[wanted.topic_id] = manifest
         try:

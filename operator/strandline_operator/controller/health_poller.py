@@ -6,20 +6,24 @@ A broker that does not respond keeps its last report, and counts as silent after
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from strandline_broker.cluster.model import BrokerLease
 from strandline_operator.controller.health import Health, Report, parse_report
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.model import BrokerLease
+    from strandline_broker.cluster.view import Change
     from strandline_operator.controller.loop import Controller
 
 logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 10.0
+MIN_INTERVAL_S: Final = 0.5
+"""A Lease that announces a failing bucket operation causes an earlier poll."""
 SILENT_AFTER_S: Final = 30.0
 """Covers the time between a broker's start and that of its HTTP port."""
 VERIFIED_EVERY: Final = 6
@@ -51,9 +55,28 @@ class HealthPoller:
 
     async def run(self) -> None:
         """Poll until cancelled. Never raises because of a broker."""
-        while True:
-            await asyncio.sleep(INTERVAL_S)
-            await self.poll()
+        announced = asyncio.Event()
+
+        def on_change(change: Change) -> None:
+            old, new = change.old, change.new
+            if (
+                isinstance(old, BrokerLease)
+                and isinstance(new, BrokerLease)
+                and old.storage.failing != new.storage.failing
+            ):
+                announced.set()
+
+        stop_listening = self._controller.view.on_change(on_change)
+        try:
+            while True:
+                await asyncio.sleep(MIN_INTERVAL_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL_S - MIN_INTERVAL_S):
+                        await announced.wait()
+                announced.clear()
+                await self.poll()
+        finally:
+            stop_listening()
 
     async def poll(self) -> None:
         """Poll every live broker once, and pass the result to the controller."""

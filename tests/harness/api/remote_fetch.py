@@ -57,6 +57,8 @@ class Remote:
         self._answers.append(answer)
         return await answer
 
+    log_start = 0
+
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         return self.aborted
 

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING
 
 from tests.simulation.combined.access import Access
+from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
@@ -40,6 +41,7 @@ COMBINED_SEEDS = 4_000_000
 FEATURES: tuple[type[Feature], ...] = (
     Compaction,
     Tiering,
+    BucketDamage,
     Deletion,
     Moves,
     Policies,

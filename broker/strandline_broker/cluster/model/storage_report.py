@@ -28,6 +28,8 @@ class StorageReport:
     While the bucket is unreachable, `unreachable_since` is the time of its last response. `unprotected_since` is the write
     time of the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by
     this broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
+    `failing` names the operations that keep failing although the bucket responds. A change makes the operator poll the
+    broker's problems at once.
     """
 
     bucket: str = ""
@@ -37,6 +39,7 @@ class StorageReport:
     unprotected_since: str = ""
     stuck: int = 0
     producers: str = PRODUCERS_FREE
+    failing: str = ""
 
     @classmethod
     def parse(cls, text: str) -> StorageReport:
@@ -59,6 +62,7 @@ class StorageReport:
             unprotected_since=_text(document, "unprotectedSince"),
             stuck=stuck if type(stuck) is int and stuck > 0 else 0,
             producers=_text(document, "producers") or PRODUCERS_FREE,
+            failing=_text(document, "failing")[:MAX_MESSAGE],
         )
 
     def to_annotation(self) -> str:
@@ -73,6 +77,7 @@ class StorageReport:
             "unprotectedSince": self.unprotected_since,
             "stuck": self.stuck,
             "producers": self.producers,
+            "failing": self.failing,
         }
         return json.dumps({key: value for key, value in document.items() if value}, sort_keys=True)
 
