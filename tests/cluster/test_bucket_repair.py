@@ -85,13 +85,15 @@ class Site:
         assert [finding for finding in findings if finding.is_damage] == []
         assert self.count("losses") == 0
 
-    async def status(self):
+    async def status(self, field):
         async def fetch_report(lease, path):
             return problems_of(self.three.brokers[lease.broker_id], path)
 
         await HealthPoller(self.three.made.controller, fetch_report, now).poll()
-        await asyncio.sleep(3)
-        return (await self.three.made.store.get("Topic", TOPIC))["status"]
+        async with asyncio.timeout(70):
+            while field not in (status := (await self.three.made.store.get("Topic", TOPIC))["status"]):
+                await asyncio.sleep(1)
+        return str(status[field])
 
 
 @contextlib.asynccontextmanager
@@ -132,7 +134,7 @@ def test_damage_anywhere_in_a_segment_is_repaired_before_its_local_copies_are_de
             await until(lambda: not set(keys[: len(positions)]) & set(found.bucket.objects))
             await found.assert_intact()
             assert found.count("repairs") == len(positions)
-            assert (await found.status())["repaired"]
+            assert "is damaged" in await found.status("repaired")
 
     run(scenario())
 
@@ -232,13 +234,13 @@ def test_the_status_names_records_without_a_good_copy(tmp_path, position):
             three, key = found.three, found.keys(".seg")[1]
             intact = found.bucket.objects[key]
             found.damage(key, position)
-            async with three.client(three.leader()) as client:
-                while (
-                    code := row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 5}))).error_code
-                ) != 2:
-                    assert code == ErrorCode.KAFKA_STORAGE_ERROR
+            code = ErrorCode.NONE
+            async with three.client(three.leader()) as client, asyncio.timeout(60):
+                while code != ErrorCode.CORRUPT_MESSAGE:
+                    assert code in (ErrorCode.NONE, ErrorCode.KAFKA_STORAGE_ERROR)
                     await asyncio.sleep(0.5)
-            assert "records 5 to 9" in str((await found.status())["lost"])
+                    code = row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 5}))).error_code
+            assert "records 5 to 9" in await found.status("lost")
             assert await read_all(three, three.leader(), 10) == texts(10, COUNT)
             found.bucket.objects[key] = intact
             await until(lambda: not found.archiver.losses)

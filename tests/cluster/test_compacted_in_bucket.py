@@ -19,6 +19,7 @@ from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.retention import plan_room
 from strandline_broker.monitoring.reports import TierReport
+from strandline_broker.problems import Kind
 from strandline_broker.server import registration
 from strandline_broker.tiering import archiver, compacted, download
 from strandline_broker.tiering import bucket as tiering_bucket
@@ -28,7 +29,9 @@ from strandline_operator.controller.world import ANNOTATION_UNDELETE
 from strandline_tiered import protocol
 from strandline_tiered.envelope import UnsupportedVersion, unseal
 from strandline_tiered.manifest_format import MANIFEST_MAGIC
+from strandline_tiered.object_store import PartsSource
 from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.segment_object import build, parse_tail
 from strandline_tiered.verify import check_deeply
 
 BIG = b"v" * 2_000
@@ -347,8 +350,7 @@ def test_retention_and_delete_records_apply_to_the_volumes_and_the_bucket(tmp_pa
     assert_restores_to(tmp_path, bucket, {b"e": BIG})
 
 
-def test_a_lost_object_is_uploaded_again(tmp_path, monkeypatch):
-    monkeypatch.setattr(archiver, "LOSSES_INTERVAL_S", 0.0)
+def test_a_lost_object_is_uploaded_again(tmp_path):
     bucket = MemoryStore()
 
     async def lost():
@@ -358,11 +360,45 @@ def test_a_lost_object_is_uploaded_again(tmp_path, monkeypatch):
                 await topic.upload()
             await bucket.delete(topic.segment_keys()[:1])
             topic.archiver.scrub()
-            await until(lambda: bool(topic.archiver.losses))
-            await until(lambda: not topic.archiver.losses)
+            await until(lambda: topic.archiver.problems.repairs)
+            assert not topic.archiver.problems.losses
 
     run(lost())
     assert_restores_to(tmp_path, bucket, {b"a": b"1", b"b": b"1"})
+
+
+@pytest.mark.parametrize("has_valid_blocks", [True, False])
+def test_damage_stops_a_download_until_the_user_accepts_the_loss(tmp_path, has_valid_blocks):
+    """Valid block checksums are those of an earlier version, which uploaded a damaged batch."""
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket, CONFIG | {"unclean.leader.election.enable": "false"}) as topic:
+            for key in (b"a", b"b", b"c"):
+                await topic.put(key, key * 9)
+                await topic.upload()
+            key = topic.segment_keys()[1]
+            data = bucket.objects[key]
+            tail, damaged = parse_tail(data, len(data)), data.replace(b"b" * 9, b"bbbbcbbbb")
+            log = PartsSource([damaged[: tail.footer.log_bytes]])
+            await bucket.put(
+                key, build(tail.footer.info, log, tail.companions) if has_valid_blocks else [damaged]
+            )
+
+    async def new():
+        async with restored(tmp_path, bucket) as topic:
+            await until(lambda: topic.three.leader() is not None)
+            problems = topic.three.leader().problems
+            await until(lambda: Kind.PARTITION_UNAVAILABLE in {problem.kind for problem in problems})
+            await topic.configure(CONFIG | {"unclean.leader.election.enable": "true", "retention.ms": "-1"})
+            await topic.assert_views({b"a": b"a" * 9, b"c": b"c" * 9})
+            assert [incident.what[:14] for incident in problems.incidents if incident.lost] == [
+                "records 1 to 1"
+            ]
+            await until(lambda: problems.repairs and not list(problems))
+
+    run(lost())
+    run(new())
 
 
 async def consume(topic):
@@ -413,6 +449,26 @@ def test_a_topic_that_is_no_longer_compacted_is_offloaded(tmp_path):
             await topic.upload()
             assert not topic.manifest.compacted
             assert (await consume(topic))[-2:] == [b"2", b"3"]
+
+    run(scenario())
+
+
+def test_an_erased_value_does_not_return_when_the_log_is_offloaded(tmp_path, monkeypatch):
+    monkeypatch.setattr(archiver.Archiver, "check_rewrite", lambda self: None)
+
+    async def scenario():
+        async with table(tmp_path, MemoryStore()) as topic:
+            for key, value in ((b"key", b"secret"), (b"other", b"1"), (b"key", None)):
+                await topic.put(key, value)
+                await topic.upload()
+            for _ in range(3):
+                await topic.clean(rounds=1)
+                await topic.upload()
+            assert await consume(topic) == [b"1"]
+            await topic.configure(CONFIG | OFFLOADING | {"cleanup.policy": "delete"})
+            await topic.put(FILLER, b"x")
+            await until(lambda: topic.leader.log.start_offset >= 3)
+            assert await consume(topic) == [b"1"]
 
     run(scenario())
 

@@ -7,7 +7,7 @@ import contextlib
 from uuid import UUID
 
 import pytest
-from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import coordinator
 from tests.harness.in_process import eventually, run, until
@@ -213,6 +213,35 @@ def test_a_flush_stores_the_access_state(tmp_path, monkeypatch):
             await cluster.store.create(ACCESS_RULES, rules.to_object())
             assert (await cluster.flush()).is_complete
             assert rules.name in (await cluster.record()).contents.access_rules
+
+    run(test())
+
+
+def test_denied_deletions_are_reported_and_do_not_block_a_flush(tmp_path):
+    class DeniesDeletions:
+        def draw(self, operation, key):
+            return Fault(Kind.REFUSED) if operation == "delete" else None
+
+    async def test():
+        async with flushing(tmp_path) as cluster:
+
+            def causes():
+                brokers = cluster.three.brokers.values()
+                return {problem.cause[:33] for broker in brokers for problem in broker.problems}
+
+            def records():
+                return sum(key.endswith(".cluster") for key in cluster.memory.objects)
+
+            await asyncio.sleep(2)
+            cluster.faulty.plan = DeniesDeletions()
+            await write(cluster.three, 0, 3)
+            assert (await cluster.flush()).is_complete
+            await asyncio.sleep(1)
+            assert causes() == {"the bucket denies delete requests"}
+            assert records() <= 3
+            cluster.faulty.plan = None
+            await asyncio.sleep(cluster_recorder.COLLECT_RETRY_S + 6)
+            assert (causes(), records()) == (set(), 1)
 
     run(test())
 

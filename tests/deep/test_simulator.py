@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.harness import search
 from tests.simulation.batch import Result, run_mutant, run_seed
+from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.mode import COMBINED_COUNTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
@@ -42,9 +43,10 @@ EXERCISED = {
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
     "combined": (4, dict.fromkeys(COMBINED_COUNTS, 0)),
 }
-MUTANTS_WITH_A_RULE = COMBINED_MUTANTS | SHARE_MUTANTS
+MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | SHARE_MUTANTS
 MUTANT_NAMES = [
     *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
+    *search.sample(BUCKET_MUTANTS, in_slice=1),
     *COMBINED_MUTANTS,
     *search.sample(SHARE_MUTANTS, in_slice=3),
 ]

@@ -33,12 +33,16 @@ _NOT_LEADING = -1
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """The records that are appended, and the maximum number of elections, requested rewrites and cleanings."""
+    """The records that are appended, and the maximum number of elections, requested rewrites and cleanings.
+
+    With `ends_compaction`, `compact` may be removed from the cleanup policy.
+    """
 
     history: tuple[str, ...]
     elections: int = 0
     rewrites: int = 0
     cleanings: int = 2
+    ends_compaction: bool = False
 
 
 class Replica(NamedTuple):
@@ -62,6 +66,7 @@ class State(NamedTuple):
     elections: int
     rewrites: int
     cleanings: int
+    is_compacted: bool = True
 
 
 class World:
@@ -94,6 +99,9 @@ class World:
         if state.end < len(self._history):
             longer = self._hear(state._replace(end=state.end + 1), leader, messages.LogChanged())
             yield f"record {state.end}, {self._history[state.end]}, is committed and sealed", longer
+        if self._bounds.ends_compaction and state.is_compacted:
+            changed = state._replace(is_compacted=False, cleanings=0)
+            yield "compact is removed from the policy", self._hear(changed, leader, messages.LogChanged())
         if state.elections:
             yield (
                 f"broker {1 - leader} is elected",
@@ -158,7 +166,16 @@ class World:
     def _hear(self, state: State, number: int, event: Event) -> State:
         replica, stable = state.replicas[number], self._stable_end(state)
         local = LocalLog(
-            0, 0, state.end, state.end, stable, (EpochStart(0, 0),), (), True, replica.compaction, stable
+            0,
+            0,
+            state.end,
+            state.end,
+            stable,
+            (EpochStart(0, 0),),
+            (),
+            state.is_compacted,
+            replica.compaction,
+            stable,
         )
         key = (replica.machine, event, local)
         if key not in self._steps:
@@ -227,6 +244,9 @@ class World:
             if not isinstance(offsets, frozenset):
                 return f"{name_of(entry.name)} is gone, which the highest manifest names"
             present |= offsets
+        erased = present.intersection(*(replica.removed for replica in self._states[state].replicas))
+        if erased and not manifest.compacted:
+            return f"record {min(erased)} returns when the log is offloaded, although every replica has removed it"
         end = manifest.end_offset
         restored, expected = self._replay(present, end), self._replay(set(range(end)), end)
         for key in sorted(restored.keys() | expected.keys()):
@@ -304,6 +324,7 @@ WORLDS = (
     Bounds(DELETED_KEY),
     Bounds(("a=", "a-"), elections=1, cleanings=3),
     Bounds(("a?", "a!"), elections=1, rewrites=1),
+    Bounds(("a=", "a="), ends_compaction=True),
 )
 
 
@@ -355,5 +376,11 @@ MUTANTS = (
         "a cleaned range enters the manifest only with the records that superseded its own",
         Bounds(("a=", "a=")),
         replace(RULES, has_superseding_records=lambda *_: True),
+    ),
+    Mutant(
+        "offloads-onto-an-older-copy",
+        "a log that is no longer compacted is rewritten before it is offloaded",
+        Bounds(("a=", "a="), ends_compaction=True),
+        replace(RULES, may_hold_removed_records=lambda *_: False),
     ),
 )

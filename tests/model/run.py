@@ -82,6 +82,7 @@ def describe(bounds: Bounds) -> str:
 def describe_tiering(bounds: TieringBounds) -> str:
     """Return the table cells that describe a tiering configuration."""
     more = {
+        "a repair": bounds.repairs > 0,
         "late responses": bounds.late_answers,
         "late DELETEs of manifests": bounds.late_collection,
         f"segments of {' and '.join(map(str, bounds.segment_sizes))}": len(set(bounds.segment_sizes)) > 1,
@@ -131,7 +132,10 @@ def replacing_worlds() -> Worlds:
     """Return the worlds of range replacement."""
     return [
         (
-            f"| `{' '.join(bounds.history)}` | {bounds.elections} | {bounds.rewrites} | {bounds.cleanings} |",
+            (
+                f"| `{' '.join(bounds.history)}`{', `compact` removed' * bounds.ends_compaction} "
+                f"| {bounds.elections} | {bounds.rewrites} | {bounds.cleanings} |"
+            ),
             partial(replacing.World, bounds),
         )
         for bounds in replacing.WORLDS

@@ -45,6 +45,8 @@ from strandline_tiered.protocol_messages import (
     PutManifest,
     ReadManifest,
     Release,
+    Repair,
+    Repaired,
     ResetLocalLog,
     SegmentUploaded,
     Stored,
@@ -306,6 +308,8 @@ class Tiering:
                 return broker, ()
             case Upload():
                 return self._upload(broker, effect), ()
+            case Repair():
+                return self._repair(broker, effect), ()
             case Delete(names):
                 if not self.switches.has_a_key_for_each_manifest:
                     names = tuple(name for name in names if not isinstance(name, ManifestName))
@@ -349,6 +353,15 @@ class Tiering:
         records = broker.log[segment.base_offset : segment.end_offset]
         broker = broker._replace(uploads=broker.uploads + 1)
         return self._put(broker, name, records, effect, SegmentUploaded(entry))
+
+    def _repair(self, broker: Broker, effect: Repair) -> Broker:
+        start, end = effect.part.start_offset, effect.part.end_offset
+        name = SegmentName(start, broker.epoch, UUID(int=broker.uploads + 1))
+        entry = Entry(start, end, name, end - start, end - start, 0, 0, 0)
+        broker = broker._replace(uploads=broker.uploads + 1)
+        return self._put(
+            broker, name, broker.log[start:end], effect, Repaired(effect, (entry,), (effect.part.name,))
+        )
 
     def _reset(self, broker: Broker, effect: ResetLocalLog) -> Broker:
         """Restart the log at an offset. The records below it are remembered, so that they can still be checked."""

@@ -35,4 +35,6 @@ ALL = (
     replace(_TIERED, resumptions=1, raises=1),
     replace(_TIERED, segment_sizes=(2, 1), lost_answers=1, raises=1),
     replace(_TIERED, segment_sizes=(1, 1, 1), scrubs=1),
+    replace(_TIERED, records=1, log_length=1, repairs=1, scrubs=1, late_answers=True),
+    replace(_TIERED, records=1, log_length=1, repairs=1, raises=1, lost_answers=1),
 )

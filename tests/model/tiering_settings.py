@@ -35,6 +35,7 @@ class Bounds:
     - `resumptions`: clean stops after which a leader resumes its epoch.
     - `raises`: increases of the log start offset by retention or a client, on a current or deposed leader.
     - `scrubs`: scrubs that are started.
+    - `repairs`: objects that a leader, current or deposed, finds unusable and uploads again from its log.
     - `unclean_elections`: elections of a replica that lacks records.
     - `late_answers`: the response to a PUT may arrive some time after the PUT took effect.
     - `late_collection`: deletions of manifests may also take effect late, instead of immediately.
@@ -51,6 +52,7 @@ class Bounds:
     resumptions: int = 0
     raises: int = 0
     scrubs: int = 0
+    repairs: int = 0
     unclean_elections: int = 0
     late_answers: bool = False
     late_collection: bool = False

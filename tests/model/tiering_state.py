@@ -84,7 +84,16 @@ class Control(NamedTuple):
     unclean_epoch: int = -1
 
 
-LEFT = ("lost_answers", "crashes", "lost_volumes", "resumptions", "raises", "scrubs", "unclean_elections")
+LEFT = (
+    "lost_answers",
+    "crashes",
+    "lost_volumes",
+    "resumptions",
+    "raises",
+    "scrubs",
+    "repairs",
+    "unclean_elections",
+)
 
 
 class Shared(NamedTuple):

@@ -32,6 +32,7 @@ from strandline_tiered.protocol_messages import (
     PutManifest,
     RaiseLogStart,
     ReadManifest,
+    RepairDue,
     ScrubDue,
 )
 
@@ -240,6 +241,10 @@ class World:
         for log_start in range(state.draft.log_start + 1, min(broker.high_watermark, len(broker.log)) + 1):
             after, ops = self.tiering.hear(broker, RaiseLogStart(log_start))
             yield f"leader {me} raises its log start to {log_start}", (after, (spend("raises"), *ops))
+        if self.bounds.repairs and state.repairing is None:
+            for part in (part for part in state.draft.parts if part.start_offset >= broker.start):
+                after, ops = self.tiering.hear(broker, RepairDue(part))
+                yield f"leader {me} repairs {name_of(part.name)}", (after, (spend("repairs"), *ops))
         if not state.is_scrubbing:
             after, ops = self.tiering.hear(broker, ScrubDue())
             yield f"leader {me} begins a scrub", (after, (spend("scrubs"), *ops))

@@ -3,6 +3,7 @@
 The violations, from design sections 1 and 7.3, are:
 
 - *uncommitted upload*: an uploaded record differs from another upload or from what a consumer read.
+- *damaged upload*: an uploaded batch fails its checksum.
 - *dangling manifest*: an object that the highest manifest of a partition references is missing.
 - *truth deleted*: the highest manifest of a partition is deleted.
 - *deleted too early*: a replica deletes local segments above the end of the highest manifest, other than deleted records.
@@ -19,7 +20,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from tests.harness.doubles.bucket_objects import verify_segment
 
-from strandline_broker.wire.batch import iter_batches, iter_records
+from strandline_broker.errors import DecodeError
+from strandline_broker.wire.batch import crc_ok, iter_batches, iter_records
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import MAX_OFFSET, ManifestName, Name, ParsedKey, SegmentName
 from strandline_tiered.manifest import Entry, Manifest, PageRef
@@ -41,6 +43,13 @@ class BatchSize(NamedTuple):
     next_offset: int
     size: int
     max_timestamp: int
+
+
+def _is_intact(log: bytes) -> bool:
+    try:
+        return all(crc_ok(log[at : at + header.size]) for at, header in iter_batches(log))
+    except DecodeError:
+        return False
 
 
 class Ledger:
@@ -118,8 +127,11 @@ class Ledger:
         footer = verify_segment(PartsSource([data])).footer
         if (footer.info.base_offset, footer.info.leader_epoch) != name[:2]:
             self._violation("unreadable object", f"{name} of {partition} calls itself {footer.info}")
-        if partition[0] not in self.journal.unclean:
-            self.note(partition, data[: footer.log_bytes], name)
+        log = data[: footer.log_bytes]
+        if not _is_intact(log):
+            self._violation("damaged upload", f"{name} of {partition} has a batch that fails its checksum")
+        elif partition[0] not in self.journal.unclean:
+            self.note(partition, log, name)
 
     def entries(self, partition: TopicPartition) -> list[Entry]:
         """Return the entries of the highest manifest, after checking that all their objects exist."""

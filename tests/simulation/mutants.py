@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.mutant import Mutant, Patch, step
@@ -263,6 +264,7 @@ MUTANTS: dict[str, Mutant] = {
     ),
     **TIERING_MUTANTS,
     **TRANSACTION_MUTANTS,
+    **BUCKET_MUTANTS,
     **COMBINED_MUTANTS,
     **SHARE_MUTANTS,
 }

@@ -37,7 +37,7 @@ KEYS_PER_DELETE = 1000
 class FailingOperation(NamedTuple):
     """The requests of one operation that have failed in a row, and the error of the first."""
 
-    count: int
+    requests: int
     error: ObjectStoreError
 
 

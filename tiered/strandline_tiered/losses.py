@@ -1,4 +1,4 @@
-"""Describes records whose objects are missing or damaged, and of which no replica has a copy (design 7.8).
+"""Describes records whose objects are missing or damaged, and of which no replica has a copy (design 7.9).
 
 A loss triggers no automatic action, because a missing object never implies a deletion (design invariant 5). Readers get
 an error, and an administrator can either restore the objects or delete the records.

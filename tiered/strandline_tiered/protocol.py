@@ -578,10 +578,13 @@ def _record_policy(state: ArchiverState, context: Context) -> Step:
     if draft.compacted == is_compacted or (is_compacted and not context.may_mark_compacted):
         return state, ()
     first = rewrite_starts(draft, local.start_offset, 0)[0]
-    if not is_compacted and first < min(draft.end_offset, local.compaction.superseded_below):
+    superseded_below = local.compaction.superseded_below
+    if not is_compacted and context.rules.may_hold_removed_records(first, draft.end_offset, superseded_below):
         if state.rewrite is None and not state.is_spilling:
             state = replace(state, rewrite=Replacement(first, is_whole=True), is_final_copy=True)
         return state, ()
+    if not is_compacted and state.append is not None:
+        return state, ()  # the append may have read records before the cleaner removed them
     is_dirty = state.is_dirty or bool(draft.parts)
     return replace(state, draft=apply(draft, PolicyChanged(is_compacted)), is_dirty=is_dirty), ()
 

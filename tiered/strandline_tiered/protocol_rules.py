@@ -72,6 +72,11 @@ def has_superseding_records(end_offset: int, superseded_below: int) -> bool:
     return end_offset >= superseded_below
 
 
+def may_hold_removed_records(start_offset: int, end_offset: int, superseded_below: int) -> bool:
+    """Whether the copy of [start_offset, end_offset) may hold records that the leader's cleaner has removed."""
+    return start_offset < min(end_offset, superseded_below)
+
+
 @dataclass(frozen=True, slots=True)
 class Rules:
     """The set of rules in use. Only the model checker replaces any of them."""
@@ -87,6 +92,7 @@ class Rules:
     may_append: Callable[[bool, bool], bool] = may_append
     has_needed_tombstones: Callable[[int, int, bool], bool] = has_needed_tombstones
     has_superseding_records: Callable[[int, int], bool] = has_superseding_records
+    may_hold_removed_records: Callable[[int, int, int], bool] = may_hold_removed_records
 
 
 RULES = Rules()

@@ -1,4 +1,4 @@
-"""Rebuilds a damaged or missing manifest or page from the footers of the segment objects (design 7.8).
+"""Rebuilds a damaged or missing manifest or page from the footers of the segment objects (design 7.9).
 
 Every segment object holds committed records, and its footer describes it completely. The only objects that must not be
 used are those whose records an unclean election has replaced, and the leader's epoch history identifies them. The

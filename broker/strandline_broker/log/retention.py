@@ -254,6 +254,8 @@ async def _freed(log: Log, oldest: Segment, size: int) -> int:
     """Wait for a deletion of `size` bytes that begins with `oldest`, and return `size`. Raises KafkaError if it fails."""
     if size:
         await log.changes.wait()
+        if log.failed:
+            return 0  # the log was closed, or its failure has been reported
         if log.segments[0] is oldest and log.cleaning is None:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the new log start was not recorded")
     return size

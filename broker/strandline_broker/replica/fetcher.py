@@ -581,11 +581,7 @@ class LeaderFetcher:
                         self._delay(followed, followed.backoff.next_s())
                         return
                 if row.tier is not None:
-                    # Date the reported ages from the request, so that a delayed response cannot make records look younger.
-                    elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
-                    partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
-                    if row.tier.guard.holds:
-                        self._holding[followed.key] = None
+                    self._learn_tier(followed, row.tier, sent_at)
                 if len(row.records):
                     if not partition.log.active.size and self._restart_at_first_batch(followed, row):
                         return
@@ -614,6 +610,13 @@ class LeaderFetcher:
             return
         followed.backoff.reset()
         self._throttle(followed)
+
+    def _learn_tier(self, followed: _Followed, update: TierUpdate, sent_at: float) -> None:
+        # Date the reported ages from the request, so that a delayed response cannot make records look younger.
+        elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
+        followed.partition.start_tiering().learn(update, self._clock.now_ms() - elapsed_ms)
+        if update.guard.holds:
+            self._holding[followed.key] = None
 
     def _restart_at_first_batch(self, followed: _Followed, row: FetchedPartition) -> bool:
         """Restart an empty log at the start of the first batch, if DeleteRecords has put the log start inside that batch.

@@ -221,7 +221,7 @@ class PartitionTier:
             return False
         return is_added or end - fetch_offset > fetch_offset - log.start_offset
 
-    # -- guarding local copies (design section 7.8) --------------------------------------------------------------------
+    # -- guarding local copies (design section 7.9) --------------------------------------------------------------------
 
     @property
     def guard(self) -> DeletionGuard:

@@ -9,6 +9,7 @@ backoff, so that an unavailable bucket is not retried in a tight loop. Other eve
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import Counter
 from functools import partial
@@ -18,7 +19,7 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
-from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.problems import Kind, PartitionId, Problems, Tier
 from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
@@ -45,11 +46,8 @@ from strandline_tiered.protocol_messages import (
     Listed,
     LogChanged,
     ManifestRebuilt,
-    MetadataLost,
     NotFound,
     PageNeeded,
-    PutClaim,
-    PutManifest,
     RaiseLogStart,
     ReadPage,
     Release,
@@ -78,7 +76,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.uploader import SegmentUploader
     from strandline_tiered.effects import BucketEffects
     from strandline_tiered.epochs import History
-    from strandline_tiered.keys import Name, PartitionKeys
+    from strandline_tiered.keys import PartitionKeys
     from strandline_tiered.losses import Loss
     from strandline_tiered.manifest import Manifest
     from strandline_tiered.protocol import ArchiverState
@@ -111,10 +109,26 @@ _DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue, RewriteDue
 """Events that may be dropped during a log reset, because they are generated again later."""
 
 
+class _Retries:
+    """The backoff of one kind of effect. A success ends the wait of the others, so no upload stays behind a later one."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        self._succeeded = asyncio.Event()
+
+    async def wait(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._backoff.next_s()):
+                await self._succeeded.wait()
+
+    def end(self) -> None:
+        self._succeeded.set()
+
+
 class Archiver:
     """Executes the tiering protocol's effects for one partition and epoch.
 
-    `state` is public for reporting. `BucketScrub` and `BucketRepair` work with the other public members.
+    `state` is public for reporting. `BucketScrub` and `BucketRepair` use the members of `ArchiverInterface`.
     """
 
     def __init__(
@@ -160,15 +174,10 @@ class Archiver:
         self._failing_since = 0.0
         self._is_reported = False
         self._may_lose_records = may_lose_records
-        # The first offset that a download has skipped. Its damaged object must be rewritten.
-        self._skipped_from = LONG_MAX
-        self._id = (keys.topic_id, keys.partition)
-        # Why the claim or the manifest is being written again, until the new one is stored.
-        self._replaced_metadata: dict[type[Name], str] = {}
         self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._backoffs: dict[type[Effect], Backoff] = {}
+        self._backoffs: dict[type[Effect], _Retries] = {}
         self._effects_started: Counter[type[Effect]] = Counter()
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._queued_events: list[Event] | None = None
@@ -186,12 +195,16 @@ class Archiver:
         """Number of failed effects, for metrics."""
         self.problems = problems if problems is not None else Problems(clock.now_ms)
         self.repair = BucketRepair(self)
-        self._scrub = BucketScrub(self)
+        self._scrub = BucketScrub(self, self.repair)
         self.has_died = False
         """Whether an unexpected error lost an event that the protocol is waiting for.
 
         The archiver must then be replaced.
         """
+
+    @property
+    def _id(self) -> PartitionId:
+        return self.keys.topic_id, self.keys.partition
 
     def belongs_to(self, partition: Partition) -> bool:
         """Whether this archiver belongs to the partition's current, uninterrupted leadership."""
@@ -290,9 +303,6 @@ class Archiver:
             return
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
-        if self._skipped_from != LONG_MAX:
-            self._scrub.suspect(self._skipped_from)
-            self._skipped_from = LONG_MAX
         if inputs != self._rewrite_inputs:
             start = rewrite_start(log, draft, now_ms)
             if start is None:
@@ -302,11 +312,21 @@ class Archiver:
 
     @property
     def waits_for_active_segment(self) -> bool:
-        """Whether the active segment must be uploaded too, because its records caused removals in the sealed segments."""
+        """Whether a replacement needs the active segment.
+
+        Its records may have caused removals in the sealed segments, or a rewrite must replace their uploaded copy.
+        """
         log, draft = self.partition.log, self.state.draft
-        return (
-            draft is not None and draft.upload_from < log.active.base_offset < log.compaction.superseded_below
-        )
+        if draft is None:
+            return False
+        base = log.active.base_offset
+        if (
+            self.state.rewrite is not None
+            and base < draft.end_offset
+            and self.partition.recovery is not Recovery.LOG
+        ):
+            return True
+        return draft.upload_from < base < log.compaction.superseded_below
 
     def _removal_limit(self) -> int:
         """Return the offset from which the cleaner must keep tombstones, because their removal would force a rewrite."""
@@ -549,7 +569,7 @@ class Archiver:
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
             event = await self._scrub.examine(manifest, event)
         if isinstance(event, Stored):
-            self._note_stored(event.effect)
+            self.repair.note_stored(event.effect)
         if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
             self._scrub.suspect(effect.page.end_offset - 1)
         if isinstance(event, Deleted):
@@ -580,15 +600,13 @@ class Archiver:
             if not self.is_failing:
                 self._failing_since = self.clock.monotonic()
             if backoff is None:
-                backoff = self._backoffs[type(effect)] = Backoff(
-                    self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S
-                )
+                backoff = self._backoffs[type(effect)] = _Retries(self._rng)
                 logger.warning("%r: %s failed: %s", self.partition, type(effect).__name__, failure)
             if type(effect) not in _UPKEEP and not self._is_reported:
                 self._report_failure(failure)
-            await asyncio.sleep(backoff.next_s())
+            await backoff.wait()
         elif backoff is not None:
-            del self._backoffs[type(effect)]
+            self._backoffs.pop(type(effect)).end()
         started = self._effects_started[type(effect)]
         self.handle(event)
         if isinstance(event, Failed) and self._effects_started[type(effect)] == started:
@@ -687,21 +705,7 @@ class Archiver:
         )
         return TierStart(offset, epochs, producers) if len(producers) <= MAX_START_BYTES else None
 
-    # -- damaged metadata ----------------------------------------------------------------------------------------------
-
-    def restore_metadata(self, event: MetadataLost, problem: str) -> None:
-        """Write the claim or the manifest again."""
-        if self._may_write:
-            logger.error("%r: %s; writing it again", self.partition, problem)
-            self._replaced_metadata[type(event.name)] = problem
-            self.handle(event)
-
-    def _note_stored(self, effect: PutClaim | PutManifest) -> None:
-        problem = self._replaced_metadata.pop(
-            ClaimName if isinstance(effect, PutClaim) else ManifestName, None
-        )
-        if problem is not None:
-            self.repair.record_repair(problem)
+    # -- unusable manifests --------------------------------------------------------------------------------------------
 
     async def _rebuild_manifest(self, log_start: int) -> None:
         """Replace an unusable manifest with one that lists the segment objects, if they continue the local log."""
@@ -720,7 +724,7 @@ class Archiver:
             if self.state.rebuild_from == log_start:
                 self.handle(ManifestRebuilt(manifest))
                 if self.state.phase is ArchiverPhase.READY:
-                    self._replaced_metadata[ManifestName] = f"the manifest was unusable ({problem})"
+                    self.repair.note_rebuilt(problem)
             return
 
     # -- replacing the local log ---------------------------------------------------------------------------------------
@@ -751,7 +755,9 @@ class Archiver:
             except LeadershipEndedError:
                 return
             except (RemoteError, KafkaError) as error:
-                next_step = _SKIP_DAMAGE if isinstance(error, RemoteCorrupt) and is_download else ""
+                next_step = ""
+                if isinstance(error, RemoteCorrupt):
+                    since, next_step = float("-inf"), _SKIP_DAMAGE if is_download else ""
                 self._set_recovery_problem(
                     f"cannot replace the local log yet: {error}", since=since, next_step=next_step
                 )
@@ -769,7 +775,7 @@ class Archiver:
         what = f"records {records.start} to {records.stop - 1}, which the download has skipped: {problem}"
         logger.error("%r: lost %s", self.partition, what)
         self.problems.record_loss(self._id, Tier.BUCKET, what)
-        self._skipped_from = min(self._skipped_from, records.start)
+        self._scrub.suspect(records.start)  # the copy is rewritten once the partition has recovered
 
     async def _restart_log(self, effect: ResetLocalLog) -> None:
         """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""

@@ -207,8 +207,8 @@ class BucketWatch:
         for operation in sorted({*self._failing, *tiering.counts.failing}):
             failing, former = tiering.counts.failing.get(operation), self._failing.pop(operation, None)
             count, since, seen_at = former or (0, now, now)
-            if failing is not None and failing.count != count:
-                count, seen_at = failing.count, now
+            if failing is not None and failing.requests != count:
+                count, seen_at = failing.requests, now
             if failing is not None and now < seen_at + FAILING_UNTIL_S:
                 self._failing[operation] = count, since, seen_at
                 is_rejected = isinstance(failing.error, Rejected)

@@ -1,4 +1,4 @@
-"""Repairs the damaged and missing objects of one partition from any good copy (design 7.8).
+"""Repairs the damaged and missing objects of one partition from any good copy (design 7.9).
 
     found ──▶ every replica keeps the records ──┬── the leader has them ─────▶ uploaded under a new key and manifest
                                                 ├── an in-sync follower has them ──▶ that follower becomes the leader
@@ -20,24 +20,27 @@ from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteError
 from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import ClaimName, ManifestName
 from strandline_tiered.losses import Loss, above, merged, readable_from
 from strandline_tiered.manifest import Entry, PageRef, find_in
 from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.protocol_messages import Failed, RepairDue, Repaired, RewriteDue
+from strandline_tiered.protocol_messages import Failed, PutClaim, RepairDue, Repaired, RewriteDue
 from strandline_tiered.rebuild import find_entries, store_page
 from strandline_tiered.replacement import rewrite_starts
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from strandline_broker.tiering.archiver import Archiver
+    from strandline_broker.tiering.archiver_interface import ArchiverInterface
     from strandline_tiered.keys import Name
     from strandline_tiered.manifest import Manifest, Part
-    from strandline_tiered.protocol_messages import Event, Repair
+    from strandline_tiered.protocol_messages import Event, MetadataLost, PutManifest, Repair
 
 logger = logging.getLogger(__name__)
 
 REVIEW_INTERVAL_S = 1.0
+LOST_REVIEW_INTERVAL_S = 30.0
+"""The interval while all damage is reported as lost, which may concern thousands of objects."""
 FOLLOWER_REPORT_S = 10.0
 """How long the leader waits for in-sync followers to report their local start. Earlier versions never report it."""
 MAX_HOLDS = 16
@@ -63,13 +66,16 @@ class Damage:
 class BucketRepair:
     """The known damage of one archiver's partition, and the work to repair it."""
 
-    def __init__(self, archiver: Archiver) -> None:
+    def __init__(self, archiver: ArchiverInterface) -> None:
         self._archiver = archiver
         self._partition = archiver.partition
         self._keys = archiver.keys
         self._id = (archiver.keys.topic_id, archiver.keys.partition)
         self._review_at = 0.0
         self._is_reviewing = False
+        self._inherited_holds = archiver.tier.guard.holds
+        # Why the claim or the manifest is being written again, until the new one is stored.
+        self._replaced_metadata: dict[type[Name], str] = {}
         self.damage: dict[Name, Damage] = {}
         self.losses: tuple[Loss, ...] = ()
         """The records of which no good copy is known."""
@@ -90,6 +96,13 @@ class BucketRepair:
         """Forget objects that have proved usable, because an administrator has put them back."""
         for name in self.damage.keys() & names:
             del self.damage[name]
+            self.review_soon()
+
+    def drop_inherited_holds(self) -> None:
+        """Stop holding the previous leader's ranges, because their objects have been checked."""
+        if self._inherited_holds:
+            self._inherited_holds = ()
+            self._publish_holds()
 
     def _describe(self, damage: Damage) -> str:
         part = damage.part
@@ -100,11 +113,33 @@ class BucketRepair:
         return sorted(self.damage.values(), key=lambda damage: damage.part.start_offset)
 
     def _publish_holds(self) -> None:
-        ranges = [(damage.part.start_offset, damage.part.end_offset) for damage in self._sorted()]
+        ranges = [(damage.part.start_offset, damage.part.end_offset) for damage in self.damage.values()]
+        ranges = sorted({*ranges, *self._inherited_holds})
         if len(ranges) > MAX_HOLDS:
             # The newest ranges stay exact, because only they are likely to be on a volume.
-            ranges[: 1 - MAX_HOLDS] = [(ranges[0][0], ranges[-MAX_HOLDS][1])]
+            ranges[: 1 - MAX_HOLDS] = [(ranges[0][0], max(end for _, end in ranges[: 1 - MAX_HOLDS]))]
         self._archiver.tier.hold(tuple(ranges))
+
+    # -- claims and manifests ------------------------------------------------------------------------------------------
+
+    def restore_metadata(self, event: MetadataLost, problem: str) -> None:
+        """Write the claim or the manifest again."""
+        if self._archiver.state.may_write:
+            logger.error("%r: %s; writing it again", self._partition, problem)
+            self._replaced_metadata[type(event.name)] = problem
+            self._archiver.handle(event)
+
+    def note_rebuilt(self, problem: str) -> None:
+        """Remember that the next manifest replaces an unusable one."""
+        self._replaced_metadata[ManifestName] = f"the manifest was unusable ({problem})"
+
+    def note_stored(self, effect: PutClaim | PutManifest) -> None:
+        """Report the repair, if this write has replaced an unusable object."""
+        problem = self._replaced_metadata.pop(
+            ClaimName if isinstance(effect, PutClaim) else ManifestName, None
+        )
+        if problem is not None:
+            self.record_repair(problem)
 
     # -- decisions -----------------------------------------------------------------------------------------------------
 
@@ -142,7 +177,7 @@ class BucketRepair:
         for name, damage in list(self.damage.items()):
             old = damage.part
             part = manifest.find(max(old.start_offset, manifest.log_start))
-            if part is not None and part.name == damage.listed_in:
+            if isinstance(part, PageRef) and part.name == damage.listed_in:
                 continue
             current = part
             if isinstance(part, PageRef) and isinstance(old, Entry) and old.end_offset > manifest.log_start:
@@ -246,6 +281,7 @@ class BucketRepair:
             problems.report(Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._id)
         else:
             problems.clear(Kind.OBJECT_DAMAGED, self._id)
+            self._review_at += LOST_REVIEW_INTERVAL_S
 
     def manifest_changed(self, manifest: Manifest) -> None:
         """Forget the losses below a new log start at once, and follow the repairs."""

@@ -1,4 +1,4 @@
-"""Finds the damaged and missing objects of one partition, and passes them to `BucketRepair` (design 7.8).
+"""Finds the damaged and missing objects of one partition, and passes them to `BucketRepair` (design 7.9).
 
 | check | when | what it reads |
 |---|---|---|
@@ -27,7 +27,8 @@ from strandline_tiered.verify import check_deeply, check_segment
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from strandline_broker.tiering.archiver import Archiver
+    from strandline_broker.tiering.archiver_interface import ArchiverInterface
+    from strandline_broker.tiering.repair import BucketRepair
     from strandline_tiered.keys import Name
     from strandline_tiered.manifest import Manifest, Part
 
@@ -49,8 +50,9 @@ _READS = 2
 class BucketScrub:
     """The checks of one archiver's objects. At most one runs at a time, besides the protocol's own scrub."""
 
-    def __init__(self, archiver: Archiver) -> None:
+    def __init__(self, archiver: ArchiverInterface, repair: BucketRepair) -> None:
         self._archiver = archiver
+        self._repair = repair
         self._keys = archiver.keys
         self._store = archiver.uploader.store
         self._is_busy = False
@@ -59,7 +61,6 @@ class BucketScrub:
         self._uploaded_at: dict[Name, float] = {}
         # The ranges to read in full. Replicas keep holding those of the previous leader until they are checked.
         self._suspects = dict.fromkeys(archiver.tier.guard.holds)
-        self._has_inherited_holds = bool(self._suspects)
 
     def note_upload(self, entry: Entry) -> None:
         """Remember that an upload has just verified an object."""
@@ -69,7 +70,7 @@ class BucketScrub:
 
     def suspect(self, offset: int) -> None:
         """Verify the object that holds `offset`, because a read has failed its checksum."""
-        known = self._archiver.repair.damage.values()
+        known = self._repair.damage.values()
         is_known = any(damage.part.start_offset <= offset < damage.part.end_offset for damage in known)
         if not is_known and len(self._suspects) < _MAX_SUSPECTS:
             self._suspects[offset, offset + 1] = None
@@ -85,12 +86,12 @@ class BucketScrub:
     def poll(self) -> None:
         """Start the checks that are due."""
         archiver = self._archiver
-        if not (self._suspects or archiver.tier.wanted_check or archiver.repair.damage):
+        if not (self._suspects or archiver.tier.wanted_check or self._repair.damage):
             return
         now = archiver.clock.monotonic()
         if self._is_busy or now < self._retry_at or archiver.remote is None or archiver.has_ended:
             return
-        if archiver.repair.losses and now >= self._next_listing_at + LOSSES_RECHECK_S:
+        if self._repair.losses and now >= self._next_listing_at + LOSSES_RECHECK_S:
             self.list_soon()
         if self._suspects or archiver.tier.wanted_check:
             self._is_busy = True
@@ -114,7 +115,7 @@ class BucketScrub:
             return listed
         present = frozenset(listed.names)
         try:
-            pages = {
+            pages: dict[Name, tuple[Entry, ...] | str] = {
                 part.name: await self._read_page(part) for part in manifest.parts if isinstance(part, PageRef)
             }
             is_intact = await self._check_metadata(manifest, present)
@@ -124,7 +125,7 @@ class BucketScrub:
             return Listed(listed.effect, ())
         archiver.problems.record_verification((self._keys.topic_id, self._keys.partition), Tier.BUCKET)
         read = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
-        paged = frozenset((*read, *(entry.name for entries in read.values() for entry in entries)))
+        paged = frozenset(read).union(entry.name for entries in read.values() for entry in entries)
         return Listed(listed.effect, listed.names if is_intact else (), paged)
 
     async def _read_page(self, page: PageRef) -> tuple[Entry, ...] | str:
@@ -147,19 +148,19 @@ class BucketScrub:
         )
         claim = ClaimName(archiver.leader_epoch)
         if claim not in present:
-            archiver.restore_metadata(
+            self._repair.restore_metadata(
                 MetadataLost(claim), f"{self._keys.key(claim)} is missing from the bucket"
             )
         # A manifest that was replaced meanwhile may have been deleted.
         if problem and archiver.state.published is manifest:
-            archiver.restore_metadata(MetadataLost(manifest.name), problem)
+            self._repair.restore_metadata(MetadataLost(manifest.name), problem)
         return not problem or archiver.state.published is not manifest
 
     async def _judge(
         self, manifest: Manifest, present: frozenset[Name], pages: dict[Name, tuple[Entry, ...] | str]
     ) -> None:
         """Report the unusable objects of a manifest, and forget those that were put back. Raises ObjectStoreError."""
-        repair = self._archiver.repair
+        repair = self._repair
         found: list[tuple[Name, Part, str]] = []
         usable: list[Name] = []
         for part in manifest.parts:
@@ -189,8 +190,8 @@ class BucketScrub:
         # Ignore the parts that were removed, replaced or unspilled meanwhile, because their deletion is legitimate too.
         current = {part.name for part in published.parts}
         found = [item for item in found if item[0] in current and item[1].end_offset > published.log_start]
-        if found or archiver.repair.damage or archiver.repair.losses:
-            archiver.repair.add([(part, problem) for _, part, problem in found])
+        if found or self._repair.damage or self._repair.losses:
+            self._repair.add([(part, problem) for _, part, problem in found])
 
     # -- reads ---------------------------------------------------------------------------------------------------------
 
@@ -204,9 +205,8 @@ class BucketScrub:
                 await self._report(found)
                 for records in suspects:
                     del self._suspects[records]
-                if self._has_inherited_holds and not archiver.has_ended:
-                    self._has_inherited_holds = False
-                    archiver.repair.add(())
+                if not archiver.has_ended:
+                    self._repair.drop_inherited_holds()
             if tier.wanted_check and not archiver.has_ended:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
         except ObjectStoreError as error:
@@ -224,7 +224,7 @@ class BucketScrub:
             if problem is not None:
                 await self._report([(listed_in, part, problem)])
             # A hold protects the records of an unusable object from now on.
-            if archiver.has_ended or (problem is not None and part.name not in archiver.repair.damage):
+            if archiver.has_ended or (problem is not None and part.name not in self._repair.damage):
                 break
             archiver.tier.note_checked(part.end_offset)
         else:

@@ -147,7 +147,7 @@ class AppendAge(NamedTuple):
 
 
 class DeletionGuard(NamedTuple):
-    """What limits the deletion of local records that are in the bucket (design section 7.8)."""
+    """What limits the deletion of local records that are in the bucket (design section 7.9)."""
 
     checked_through: int = (1 << 63) - 1
     """Local retention deletes only below this offset, where the leader has checked the objects once more."""
@@ -783,7 +783,7 @@ def _read_tier(field: Buffer) -> TierUpdate:
     ages = tuple(AppendAge(*fields) for fields in _AGE.iter_unpack(tags.get(_AGES_TAG, b"")))
     guard = NO_GUARD
     if (body := tags.get(_GUARD_TAG)) is not None:
-        guard = DeletionGuard(*_OFFSET.unpack_from(body), tuple(_HOLD.iter_unpack(body[_OFFSET.size :])))
+        guard = DeletionGuard(_OFFSET.unpack_from(body)[0], tuple(_HOLD.iter_unpack(body[_OFFSET.size :])))
     return TierUpdate(tiered_through, local_log_start, segment_key, start, ages, guard)
 
 

@@ -44,6 +44,7 @@ class Loop(ManualLoop):
 class Remote:
     """A fake bucket that holds the offsets below 5. The test decides when a read completes."""
 
+    log_start = 0
     end_offset = 5
 
     def __init__(self) -> None:
@@ -56,8 +57,6 @@ class Remote:
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._answers.append(answer)
         return await answer
-
-    log_start = 0
 
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         return self.aborted

@@ -84,7 +84,7 @@ class BucketDamage(Feature):
         remove_first = retention._remove_first
 
         def watched(log: Log, count: int) -> int:
-            if f"/{KEPT}-0" in log.directory and log.tier is not None:
+            if log.directory.rpartition("/")[2] == f"{KEPT}-0" and log.tier is not None:
                 self._check_deletion(log.segments[count].base_offset, log.tier.log_start)
             return remove_first(log, count)
 

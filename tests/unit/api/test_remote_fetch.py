@@ -167,6 +167,18 @@ def test_errors_are_returned_immediately(error: RemoteError, log_start: int, cod
     scenario(test)
 
 
+def test_a_read_that_races_with_retention_logs_no_error(caplog: pytest.LogCaptureFixture) -> None:
+    async def test(broker: Broker, consumer: Consumer) -> None:
+        consumer.fetch({0: 1})
+        await settle()
+        broker.remote.log_start = 2  # the manifest is stored, but not confirmed yet
+        await broker.remote.answer(NotRemote("expired"))
+        assert consumer.turn()[0].error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+        assert "ERROR" not in caplog.text
+
+    scenario(test)
+
+
 def test_lost_records_return_out_of_range_with_the_next_available_offset() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1})

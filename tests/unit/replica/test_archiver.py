@@ -20,19 +20,20 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.producers import decode as decode_producers
 from strandline_broker.log.producers import encode as encode_producers
-from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.retention import apply_retention, delete_oldest
 from strandline_broker.replica.partition import Partition, Recovery
 from strandline_broker.replica.remote import RemoteError, RemoteGone, RemoteLost
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.tiering.archiver import (
-    LOSSES_INTERVAL_S,
-    LOSSES_RECHECK_S,
     NEW_REPLICA_WAIT_S,
     START_VALID_S,
 )
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.tiering.scrub import LOSSES_INTERVAL_S, LOSSES_RECHECK_S
 from strandline_broker.wire.fetch import TierStart
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.verify import check_deeply
 
 
 def successor() -> Partition:
@@ -198,6 +199,7 @@ def test_lost_records_are_named_and_not_waited_for(caplog: pytest.LogCaptureFixt
         objects = dict(world.bucket.objects)
         await lose(world, *bases[:2], bases[4])
         partition.log.config = LogConfig(segment_bytes=1000, retention_ms=-1, local_retention_ms=0)
+        tier.note_checked(tier.tiered_through)
         apply_retention(partition.log, NOW_MS + 10**9, partition.high_watermark)
         assert await refusal(partition, 1) is RemoteGone, "a successor may have deleted it"
         await settled(archiver)
@@ -233,29 +235,41 @@ def test_lost_records_are_named_and_not_waited_for(caplog: pytest.LogCaptureFixt
     run(test)
 
 
-def test_local_records_stay_readable_when_the_bucket_loses_objects() -> None:
+def test_a_scrub_finds_lost_objects_and_the_leader_uploads_them_again() -> None:
     async def test(world: World) -> None:
         partition = led()
         archiver, _ = world.archive(partition)
         await settled(archiver)
-        await lose(world, *(segment.base_offset for segment in sealed(partition)))
+        bases = [segment.base_offset for segment in sealed(partition)]
+        await lose(world, *bases)
         archiver.scrub()
         await settled(archiver)
-        assert archiver.losses
-        assert partition.earliest_offset == partition.log.start_offset == 0
+        assert [name.base_offset for name in world.names(SegmentName)] == bases
+        assert (archiver.losses, partition.earliest_offset) == ((), 0)
 
     run(test)
 
 
-def test_a_scrub_detects_lost_objects_before_any_read() -> None:
+def test_a_leader_with_other_segments_repairs_the_records_that_it_has() -> None:
     async def test(world: World) -> None:
-        partition = led()
-        archiver, _ = world.archive(partition)
+        former, _ = world.archive(led(segment_bytes=3000))
+        await settled(former)
+        await former.close()
+        first = former.state.published.parts[0]
+        partition = led(segment_bytes=1300, epoch=1)
+        lead_alone(partition, 2)
+        archiver, tier = world.archive(partition)
         await settled(archiver)
+        delete_oldest(partition.log, 1)
+        start = partition.log.start_offset
+        assert 0 < start < first.end_offset not in [segment.base_offset for segment in partition.log.segments]
         await lose(world, 0)
         archiver.scrub()
         await settled(archiver)
-        assert [one.start_offset for one in archiver.losses] == [0]
+        assert [(loss.start_offset, loss.end_offset) for loss in archiver.losses] == [(0, start)]
+        assert tier.held_from > partition.log.end_offset
+        for entry in archiver.state.published.entries[1:]:
+            await check_deeply(world.bucket, KEYS, entry, BatchCheck, with_indexes=True)
 
     run(test)
 
@@ -280,6 +294,7 @@ def test_delete_records_recovers_from_a_bucket_that_lost_everything() -> None:
         archiver, tier = world.archive(partition)
         await settled(archiver)
         partition.log.config = LogConfig(segment_bytes=1000, retention_ms=-1, local_retention_ms=0)
+        tier.note_checked(tier.tiered_through)
         apply_retention(partition.log, NOW_MS + 10**9, partition.high_watermark)
         start = partition.log.start_offset
         assert start > 0

@@ -1,0 +1,45 @@
+"""Keys of topics with very long names, on servers with and without a limit on path components."""
+
+from __future__ import annotations
+
+import asyncio
+from uuid import UUID
+
+import pytest
+from tests.harness.doubles.memory_store import MemoryStore
+
+from strandline_tiered.keys import ClaimName, PartitionKeys
+from strandline_tiered.long_keys import LongKeyStore
+from strandline_tiered.object_store import InvalidKey, NoSuchObject, ObjectInfo
+
+
+class Limited(MemoryStore):
+    async def put(self, key, content, *, if_absent=False):
+        if max(map(len, key.split("/"))) > 255:
+            raise InvalidKey(key)
+        return await super().put(key, content)
+
+
+@pytest.mark.parametrize("length", [218, 219, 249])
+@pytest.mark.parametrize("server_type", [MemoryStore, Limited])
+def test_every_operation_works_for_every_valid_topic_name(server_type, length):
+    async def test():
+        server = server_type()
+        store, keys = LongKeyStore(server), PartitionKeys(UUID(int=1), "t" * length, UUID(int=2), 0)
+        first, second = keys.key(ClaimName(1)), keys.key(ClaimName(2))
+        await store.put(first, [b"content"])
+        assert (first in server.objects) == (server_type is MemoryStore or length == 218)
+        await store.copy(await store.head(first), second)
+        assert await store.get(second, 1, 3) == b"on"
+        for prefix in ("", keys.prefix):
+            assert [info async for info in store.list(prefix)] == [
+                ObjectInfo(first, 7),
+                ObjectInfo(second, 7),
+            ]
+            assert [info.key async for info in store.list(prefix, after=first)] == [second]
+        await store.delete([first, second])
+        assert server.objects == {}
+        with pytest.raises(NoSuchObject):
+            await store.get(first)
+
+    asyncio.run(test())

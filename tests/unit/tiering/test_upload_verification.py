@@ -1,0 +1,135 @@
+"""Damage on the volume, in transit and in uploaded indexes, and the cost of an upload backlog."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness import virtual_run
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, archived, in_bucket, led, sealed, uploader
+
+from strandline_broker.errors import KafkaError
+from strandline_broker.log.producers import decode
+from strandline_broker.replica.remote import RemoteUnavailable
+from strandline_broker.tiering import uploader as uploader_module
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.wire.batch import read_header
+from strandline_tiered.object_store import PartsSource, pieces
+from strandline_tiered.protocol_messages import Upload
+from strandline_tiered.segment_object import build, parse_tail
+from strandline_tiered.verify import WrongIndex, check_deeply
+
+
+def flipped(data, position, mask=1):
+    return data[:position] + bytes([data[position] ^ mask]) + data[position + 1 :]
+
+
+def flip_in_file(segment, path, position):
+    segment.disk.write_atomic(path, flipped(segment.disk.read_bytes(path), position))
+    segment.forget_files()
+
+
+@pytest.mark.parametrize(
+    "position", [7, 11, 15, 16, 100], ids=["offset", "length", "epoch", "magic", "record"]
+)
+def test_a_damaged_segment_is_reported_and_not_uploaded(position):
+    async def test():
+        partition, store = led(), MemoryStore()
+        segment = partition.log.segments[0]
+        flip_in_file(segment, segment.path, position)
+        with pytest.raises(KafkaError):
+            await uploader(store).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
+        assert segment.damage
+        assert store.objects == {}
+
+    virtual_run.run(test())
+
+
+def test_damage_after_the_verification_fails_the_upload():
+    async def test():
+        partition = led()
+
+        class Late(MemoryStore):
+            async def put(self, key, content, *, if_absent=False):
+                inode = partition.log.segments[0].file._inode
+                inode.data[100] ^= 1
+                return await super().put(key, content)
+
+        store = Late()
+        with pytest.raises(KafkaError, match="since it was verified"):
+            await uploader(store).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
+        assert store.objects == {}
+
+    virtual_run.run(test())
+
+
+def test_an_object_is_read_back_if_the_store_checks_no_checksum():
+    class Careless(MemoryStore):
+        async def put(self, key, content, *, if_absent=False):
+            self.objects[key] = flipped(b"".join(pieces(content)), 100)
+            return False
+
+    async def test():
+        partition = led()
+        with pytest.raises(RemoteUnavailable, match="the stored object is damaged"):
+            await uploader(Careless()).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
+
+    virtual_run.run(test())
+
+
+def test_a_damaged_local_index_is_not_uploaded():
+    async def test():
+        partition, store = led(), MemoryStore()
+        segment = partition.log.segments[0]
+        flip_in_file(segment, segment.offset_index.path, 3)
+        entry = (await archived(partition, store)).parts[0]
+        await check_deeply(store, KEYS, entry, BatchCheck, with_indexes=True)
+
+    virtual_run.run(test())
+
+
+@pytest.mark.parametrize(
+    ("index", "position", "mask"),
+    [("offset_index", 3, 8), ("offset_index", 6, 1), ("time_index", 4, 0x80), ("time_index", 11, 16)],
+)
+def test_a_wrong_index_of_an_earlier_version_hides_no_record(index, position, mask):
+    async def test():
+        store = MemoryStore()
+        remote = await in_bucket(led(segment_bytes=3000), store)
+        entry = remote.manifest.parts[0]
+        data = store.objects[entry.key(KEYS)]
+        tail = parse_tail(data, len(data))
+        wrong = tail.companions._replace(**{index: flipped(getattr(tail.companions, index), position, mask)})
+        built = build(tail.footer.info, PartsSource([data[: entry.log_bytes]]), wrong)
+        await store.put(entry.key(KEYS), built)
+        for offset in range(entry.end_offset):
+            first = read_header(await remote.read(offset, 1))
+            assert first.base_offset <= offset <= first.last_offset
+            assert (await remote.offset_for_timestamp(NOW_MS + 1000 * offset, 1000)).offset == offset
+        with pytest.raises(WrongIndex):
+            await check_deeply(store, KEYS, entry, BatchCheck, with_indexes=True)
+
+    virtual_run.run(test())
+
+
+def test_a_backlog_replays_each_batch_once(monkeypatch):
+    replayed = []
+    note_batch = uploader_module.note_batch
+
+    def counted(producers, segment, position, header):
+        replayed.append(header.base_offset)
+        note_batch(producers, segment, position, header)
+
+    monkeypatch.setattr(uploader_module, "note_batch", counted)
+
+    async def test():
+        partition, store = led(120), MemoryStore()
+        up, uploads = uploader(store), [Upload(segment.base_offset, segment) for segment in sealed(partition)]
+        for entry in await asyncio.gather(*(up.upload(partition, KEYS, upload) for upload in uploads)):
+            data = store.objects[entry.key(KEYS)]
+            (producer,) = decode(parse_tail(data, len(data)).companions.producers)
+            assert producer.last_offset == entry.end_offset - 1
+        assert 30 < len(replayed) < 1.5 * len(set(replayed))
+
+    virtual_run.run(test())
