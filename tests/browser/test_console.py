@@ -292,3 +292,44 @@ def test_a_time_without_a_date_is_today_in_the_browser(console: Page) -> None:
     console.get_by_role("textbox", name="Time").fill(f"{moment:%H:%M:%S}")
     console.keyboard.press("Enter")
     expect(keys(console).first).to_have_text("order-123")
+
+
+def test_epoch_seconds_are_a_time_and_never_an_offset(console: Page) -> None:
+    seconds = str(START_MS // 1000 + 123)
+    visit(console, "topics/orders")
+    console.get_by_label("Start from").select_option("Time")
+    console.get_by_role("textbox", name="Time").fill(seconds)
+    console.keyboard.press("Enter")
+    expect(keys(console).first).to_have_text("order-123")
+    console.get_by_label("Start from").select_option("Offset")
+    for offset, message in ((seconds, "looks like the time"), ("9999999", "is after the end offset, which")):
+        console.get_by_role("textbox", name="Offset").fill(offset)
+        console.keyboard.press("Enter")
+        expect(console.get_by_text(message)).to_be_visible()
+
+
+def test_a_lag_with_an_unknown_part_is_unknown(console: Page) -> None:
+    group = {"name": "partly", "type": "classic", "state": "empty"}
+    partitions = [
+        {
+            "topic": "orders",
+            "partition": number,
+            "committed": 1,
+            "end": end,
+            "lag": lag,
+            "member": None,
+            "members": [],
+        }
+        for number, (end, lag) in enumerate([(778, 777), (None, None)])
+    ]
+    listed = {"groups": [{**group, "members": 0, "lags": {"orders": None, "payments": 777}}], "errors": []}
+    console.route("**/v1/groups", lambda route: route.fulfill(json=listed))
+    console.route(
+        "**/v1/group?*", lambda route: route.fulfill(json={**group, "members": [], "partitions": partitions})
+    )
+    visit(console, "groups")
+    expect(rows(console, "Groups")).to_contain_text(["partly"])
+    expect(rows(console, "Groups")).not_to_contain_text("777")
+    console.get_by_role("link", name="partly").click()
+    expect(rows(console, "Partitions").first).to_contain_text("777")
+    expect(console.locator("dl.tiles")).not_to_contain_text("777")

@@ -265,7 +265,13 @@ def resolve(
     first = known_offsets(admin, ends, "earliest")
     is_relative = position.kind is Kind.OFFSET and position.number < 0
     wanted = {partition: position.number + (end if is_relative else 0) for partition, end in ends.items()}
-    early = {part: first.get(part, 0) for part, offset in wanted.items() if offset < first.get(part, 0)}
+    # A negative offset must be clamped, so it needs the earliest offset. Any other offset is usable without it.
+    first |= list_offsets(
+        admin, [part for part in wanted.keys() - first.keys() if wanted[part] < 0], "earliest"
+    )
+    if unchecked := {part: min(wanted[part], ends[part]) for part in wanted.keys() - first.keys()}:
+        on_clamp(f"the first offset is unknown, so the record may no longer exist: {name_offsets(unchecked)}")
+    early = {part: offset for part, offset in first.items() if wanted[part] < offset}
     late = {part: ends[part] for part, offset in wanted.items() if offset > ends[part]}
     if early:
         on_clamp(

@@ -95,6 +95,11 @@ def _acls(count: int = 1, **fields: Any) -> Change:
     return lambda u: u["spec"].update(authorization={"type": "simple", "acls": [one] * count})
 
 
+def _single_operation(user: Object) -> None:
+    acls = [{"resource": {"type": "topic", "name": "orders"}, "operation": "Read"}]
+    user["spec"]["authorization"] = {"type": "simple", "acls": acls}
+
+
 def _listener(**fields: Any) -> Change:
     return lambda cluster: cluster["spec"]["listeners"][0].update(fields)
 
@@ -177,6 +182,8 @@ CASES = [
     Case("tokens of the control plane", USER, _by_token(username="system:admin"), "username is reserved"),
     Case("a ServiceAccount with two names", USER, _by_token(serviceAccountName="x", username="y"), "in place of username"),
     Case("an account with a password", USER, lambda u: u["spec"].update(serviceAccountName="x"), "authentication by oauth"),
+    Case("single operation", USER, _single_operation),
+    Case("operation and operations", USER, _acls(operation="Read"), "do not also set operation"),
     Case("rights on a topic", USER, _acl(type="topic", name="orders", patternType="prefix")),
     Case("rights on the cluster", USER, _acl(type="cluster")),
     *(Case(f"host {host}", USER, _acls(host=host)) for host in ("*", "10.0.255.9", "::1", "2001:DB8::7", "::ffff:1.2.3.4")),

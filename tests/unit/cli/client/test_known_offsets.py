@@ -7,8 +7,9 @@ import click
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
+from strandline_cli.client import positions
 from strandline_cli.client.admin.topics import topic_ranges
-from strandline_cli.client.positions import known_offsets, list_offsets
+from strandline_cli.client.positions import Kind, Position, known_offsets, list_offsets, resolve
 
 PARTITIONS = [("a", 0), ("a", 1), ("b", 0)]
 
@@ -50,3 +51,15 @@ def test_only_the_failed_partition_is_unknown(error):
 def test_a_command_that_needs_every_offset_names_the_partition():
     with pytest.raises(click.ClickException, match="a-1: "):
         list_offsets(Admin(KafkaError.LEADER_NOT_AVAILABLE), PARTITIONS, "earliest")
+
+
+def test_an_unknown_first_offset_is_not_taken_for_zero(monkeypatch):
+    def ends_only(admin, partitions, at):
+        return dict.fromkeys(partitions, 9) if at == "latest" else list_offsets(admin, partitions, at)
+
+    monkeypatch.setattr(positions, "list_offsets", ends_only)
+    admin, warnings = Admin(KafkaError.LEADER_NOT_AVAILABLE), []
+    assert resolve(admin, [("a", 1)], Position(Kind.OFFSET, 8), warnings.append) == {("a", 1): 8}
+    assert "first offset is unknown" in warnings[0]
+    with pytest.raises(click.ClickException, match="a-1: "):
+        resolve(admin, [("a", 1)], Position(Kind.KAFKA_OFFSET, -1), warnings.append)
