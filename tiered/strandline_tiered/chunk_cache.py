@@ -131,9 +131,9 @@ class ChunkCache(Generic[V]):
         if entry is not None:
             self._forget(entry)
 
-    def discard_object(self, key: str) -> None:
-        """Drop all chunks of an object."""
-        for name in [name for name in self._entries if name.key == key]:
+    def discard_objects(self, is_obsolete: Callable[[str], bool]) -> None:
+        """Drop all chunks of the objects whose keys are obsolete."""
+        for name in [name for name in self._entries if is_obsolete(name.key)]:
             self.discard(name)
 
     def _forget(self, entry: _Entry[V]) -> None:
@@ -212,9 +212,9 @@ class DiskCache:
             self._forget(name)
         return data
 
-    def discard_object(self, key: str) -> None:
-        """Drop all chunks of an object."""
-        for name in [name for name in self._sizes if name.key == key]:
+    def discard_objects(self, is_obsolete: Callable[[str], bool]) -> None:
+        """Drop all chunks of the objects whose keys are obsolete."""
+        for name in [name for name in self._sizes if is_obsolete(name.key)]:
             self._forget(name)
 
     async def close(self) -> None:

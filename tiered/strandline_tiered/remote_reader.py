@@ -18,10 +18,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
+from uuid import UUID
 
 from strandline_tiered.chunk_cache import MAX_PENDING, ChunkCache, ChunkName, DiskCache
 from strandline_tiered.envelope import FormatError
@@ -29,6 +31,8 @@ from strandline_tiered.object_store import ObjectStore, Unavailable
 from strandline_tiered.segment_object import BLOCK_BYTES, Tail, parse_tail
 
 logger = logging.getLogger(__name__)
+
+_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=/)")
 
 T = TypeVar("T")
 
@@ -156,9 +160,17 @@ class RemoteReader:
 
     def forget(self, key: str) -> None:
         """Drop the cached data of a deleted object."""
-        self._cache.discard_object(key)
+        self._discard(key.__eq__)
+
+    def forget_topics(self, topic_ids: Collection[UUID]) -> None:
+        """Drop the cached data of purged topics, which would otherwise stay until other reads fill the cache."""
+        texts = frozenset(map(str, topic_ids))
+        self._discard(lambda key: not texts.isdisjoint(_UUID.findall(key)))
+
+    def _discard(self, is_obsolete: Callable[[str], bool]) -> None:
+        self._cache.discard_objects(is_obsolete)
         if self._disk is not None:
-            self._disk.discard_object(key)
+            self._disk.discard_objects(is_obsolete)
 
     async def close(self) -> None:
         """Cancel all fetches. The caller closes the store and the disk cache."""

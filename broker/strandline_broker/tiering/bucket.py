@@ -412,6 +412,7 @@ class Tiering:
     def _forget_purged_topics(self) -> None:
         purged = self._purged_ids()
         if purged != self._forgotten_ids:
+            self.reader.segments.forget_topics(purged - self._forgotten_ids)
             self._forgotten_ids = purged
             self._last_written_epoch = {
                 key: epoch for key, epoch in self._last_written_epoch.items() if key[0] not in purged

@@ -72,7 +72,7 @@ def test_sums_are_right(steps: list[tuple[str, int, int, bool]]) -> None:
             cache.discard(name(number))
             sizes.pop(number, None)
         elif step == "o":
-            cache.discard_object("k")
+            cache.discard_objects("k".__eq__)
             sizes.clear()
         assert cache.used_bytes == sum(size for size, _ in sizes.values()) <= 20
         assert cache.unused_bytes == sum(size for size, unused in sizes.values() if unused)

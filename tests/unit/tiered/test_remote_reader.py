@@ -10,6 +10,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 from hypothesis import Phase, given
@@ -343,6 +344,22 @@ def test_evicted_chunks_come_back_from_the_disk(tmp_path: Path) -> None:
         await disk.close()
         assert disk.used_bytes == 0
         assert not list((tmp_path / "cache").iterdir())
+
+    virtually(scenario)
+
+
+def test_only_the_chunks_of_purged_topics_are_dropped() -> None:
+    async def scenario() -> None:
+        bucket = Bucket(MIB)
+        reader, stored = bucket.reader(), bucket.segments[0]
+        keys = [f"{UUID(int=9)}/topics/t-{UUID(int=number)}/0/a.seg" for number in (1, 2)]
+        for key in keys:
+            bucket.memory.objects[key] = bucket.memory.objects[stored.key]
+        for _ in range(2):
+            for key in keys:
+                await reader.read(stored._replace(key=key), 0, 10)
+            reader.forget_topics({UUID(int=1)})
+        assert [key for key, _, _ in bucket.requests] == [*keys, keys[0]]
 
     virtually(scenario)
 
