@@ -158,7 +158,7 @@ class TieringConfig:
         minimum=0,
     )
     tiering_scrub_interval_ms: int = key(
-        6 * 3_600_000, "Interval between searches for unreferenced objects in the bucket.", minimum=1000
+        6 * 3_600_000, "Interval between searches for missing and unused objects in the bucket.", minimum=1000
     )
     tiering_offsets_snapshot_interval_ms: int = key(
         60_000,

@@ -16,8 +16,9 @@ from tests.simulation.combined.feature import Action, Draft, Feature, LivePartit
 from tests.simulation.schedule import TopicPlan
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.log import retention
+from strandline_broker.log import retention, scan
 from strandline_broker.tiering import scrub
+from strandline_broker.tiering.uploader import FileSource
 from strandline_tiered.keys import ClaimName, PartitionKeys, parse_key
 from strandline_tiered.manifest import Entry, PageRef
 
@@ -45,6 +46,42 @@ _OPERATIONS = ("put", "get", "list", "delete")
 _WAIT_S = 5.0
 
 
+class _Misreads:
+    """Flips the last bit of the next uploaded segment, for the upload and for the first verification that reads it.
+
+    Clients still get the intact bytes, so only the upload can spread the damage.
+    """
+
+    def __init__(self) -> None:
+        self.is_armed = False
+        self._source: FileSource | None = None
+        self._is_detected = False
+
+    def patches(self) -> list[Patch]:
+        read, refill = FileSource.read, scan._refill
+
+        def misread(source: FileSource, start: int, length: int) -> bytes:
+            if self.is_armed and f"{KEPT}-0/" in source._file.path:
+                self.is_armed, self._source, self._is_detected = False, source, False
+            data = read(source, start, length)
+            return _flipped(data, source.size - 1 - start) if source is self._source else data
+
+        def misread_refill(file: Any, position: int, length: int) -> memoryview:
+            data, source = refill(file, position, length), self._source
+            if source is None or file is not source._file or self._is_detected:
+                return data
+            self._is_detected = True
+            return memoryview(_flipped(bytes(data), source._position + source.size - 1 - position))
+
+        return [(FileSource, "read", misread), (scan, "_refill", misread_refill)]
+
+
+def _flipped(data: bytes, position: int) -> bytes:
+    if not 0 <= position < len(data):
+        return data
+    return data[:position] + bytes([data[position] ^ 1]) + data[position + 1 :]
+
+
 class BucketDamage(Feature):
     """Damages one object at a time, and checks that it is replaced before any replica deletes its copy."""
 
@@ -58,6 +95,7 @@ class BucketDamage(Feature):
         # The kind of each object that was damaged at rest, and the entries of the segments among them.
         self._kinds: dict[str, str] = {}
         self._entries: dict[str, Entry] = {}
+        self._misreads = _Misreads()
         kinds = {step.kind for step in world.schedule.steps}
         self._bucket.checks_checksums = not kinds & {"damage-object", "corrupt-upload"}
 
@@ -70,6 +108,7 @@ class BucketDamage(Feature):
                 kind = rng.choice(("segment", "segment", *KINDS))
                 draft.add_step(rng, "damage-object", {"object": kind, "vanishes": rng.random() < 0.5})
             draft.add_step(rng, "corrupt-upload", {"request": rng.choice(_PUTS)})
+            draft.add_step(rng, "misread-segment", {})
         if rng.random() < 0.33:
             details = {
                 "hosts": [f"broker-{number}" for number in range(draft.machines)],
@@ -88,11 +127,18 @@ class BucketDamage(Feature):
                 self._check_deletion(log.segments[count].base_offset, log.tier.log_start)
             return remove_first(log, count)
 
-        return [(retention, "_remove_first", watched), (scrub, "FRESH_S", 0.0)]
+        return [(retention, "_remove_first", watched), (scrub, "FRESH_S", 0.0), *self._misreads.patches()]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
-        return {"damage-object": self._damage, "corrupt-upload": self._corrupt_upload}
+        return {
+            "damage-object": self._damage,
+            "corrupt-upload": self._corrupt_upload,
+            "misread-segment": self._misread_segment,
+        }
+
+    async def _misread_segment(self, details: dict[str, Any]) -> None:
+        self._misreads.is_armed = True
 
     async def _corrupt_upload(self, details: dict[str, Any]) -> None:
         self._bucket.corrupting.append(details["request"])

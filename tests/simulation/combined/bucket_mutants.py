@@ -8,7 +8,15 @@ from tests.simulation.mutant import Patch, step
 
 from strandline_broker.log import retention
 from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.tiering import uploader
 from strandline_broker.tiering.repair import BucketRepair
+
+
+def _no_verification() -> list[Patch]:
+    async def intact(*args: object) -> bool:
+        return True
+
+    return [(uploader, "verify_segment", intact)]
 
 
 def _no_repair() -> list[Patch]:
@@ -35,6 +43,13 @@ _NO_UPLOADS = {
 _END = step(14.0, "elect-preferred")
 
 BUCKET_MUTANTS: dict[str, CombinedMutant] = {
+    "damaged-segment-uploaded": CombinedMutant(
+        "a leader uploads a segment without verifying it",
+        _no_verification,
+        (step(4.0, "misread-segment"),),
+        rule="damaged upload",
+        topics=(KEPT_TOPIC,),
+    ),
     "lost-object-not-repaired": CombinedMutant(
         "a leader only reports a missing object, and local retention deletes the last copies",
         _no_repair,
