@@ -22,12 +22,14 @@ from strandline_broker.wire.batch import (
     LOG_OVERHEAD,
     MAGIC,
     TRANSACTIONAL_FLAG,
+    crc_ok,
     iter_batches,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from strandline_broker.log.log import Log
     from strandline_broker.log.segment import Segment
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.replica.partition import Partition
@@ -107,6 +109,21 @@ def _scan(
         if end >= end_offset:
             return
         position += size
+
+
+def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int) -> Iterator[_Batch]:
+    """Raise CorruptBatch where damage would make a share partition archive records that were never delivered."""
+    gaps_below = log.gaps_below
+    for batch in batches:
+        base, end, position, size, is_data = batch
+        if offset < base > gaps_below or any(
+            damaged.start <= position < damaged.end for damaged in segment.damage
+        ):
+            raise CorruptBatch(segment.path, position, f"the batch at offset {offset} is damaged")
+        if size and not is_data and not crc_ok(memoryview(segment.file.pread(size, position))):
+            raise CorruptBatch(segment.path, position, f"wrong checksum of the batch at offset {base}")
+        yield batch
+        offset = end
 
 
 class _Cursor:
@@ -208,6 +225,8 @@ class PartitionReader:
                 return self._acquire_remote(state, offset, demand, room_bytes, committed=committed)
             return self._acquire_local(state, offset, demand, room_bytes, committed=committed)
         except CorruptBatch as error:
+            if tier is None or not tier.holds(offset):
+                self._partition.log.report_damage(offset)
             self._log.log(logging.ERROR, "corrupt", f"corrupt batch: {error}")
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
         except OSError as error:
@@ -228,6 +247,7 @@ class PartitionReader:
         file = segment.file_to_send
         aborted = _Aborted(partition.log.aborted_transactions, end_offset) if committed else None
         batches = _scan(file.pread, (position, segment.size), end_offset, aborted, segment.path)
+        batches = _checked(batches, partition.log, segment, offset)
         cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
         acquired = state.acquire(cursor, demand)
         if cursor.error is not None and not acquired:

@@ -193,7 +193,6 @@ class Log:
         "pause_count",
         "producers",
         "recovery",
-        "replayed_from",
         "request_sync",
         "segments",
         "small_files_lock",
@@ -293,8 +292,6 @@ class Log:
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
         self.snapshots: list[int] = loaded.snapshots
-        self.replayed_from = self._newest_snapshot
-        """The lowest offset from which the producer state was derived from the headers on disk."""
         self.start_offset = self._wanted_start = loaded.start_offset
         self.tier: LogTier | None = loaded.tier
         self.staged: list[Batch] = []
@@ -380,10 +377,6 @@ class Log:
         self.active.force_roll_check()
         if config.compact and self.tier is not None:
             self.tier.withdraw_release()
-
-    @property
-    def _newest_snapshot(self) -> int:
-        return self.snapshots[-1] if self.snapshots else 0
 
     @property
     def gaps_below(self) -> int:
@@ -857,12 +850,14 @@ class Log:
             self._remove_snapshot(offset)
             self.take_snapshot()
 
-    def replay_producers(self, offset: int) -> None:
+    def replay_producers(self, offset: int, high_watermark: int) -> None:
         """Derive the producer state again, because a replay has met damaged batches at `offset`. Raises DiskError."""
         assert not self.staged, "batches are staged"
         while self.snapshots and self.snapshots[-1] > offset:
             self._remove_snapshot(self.snapshots.pop())
+        self.producers.settle_transactions(high_watermark)
         self._load_producers()
+        self.producers.settle_transactions(high_watermark)
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1179,7 +1174,6 @@ class Log:
             self.now_ms,
             self._remove_snapshot,
         )
-        self.replayed_from = min(self.replayed_from, self._newest_snapshot)
         self.producers.take_aborted()  # the transaction indexes already have these entries
 
     def _remove_snapshot(self, offset: int) -> None:

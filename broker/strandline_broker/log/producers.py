@@ -561,6 +561,7 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
     """Replay the batches in `[start_offset, end_offset)`. A corrupt batch skips the rest of its segment, with a warning."""
     first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
     for segment in segments[first:]:
+        segment.was_replayed = True
         try:
             for position, header in segment.intact_headers(segment.position_of(start_offset)):
                 if header.base_offset >= end_offset:

@@ -117,6 +117,7 @@ class Segment:
         "safe_size",
         "size",
         "transactions",
+        "was_replayed",
     )
 
     def __init__(
@@ -150,6 +151,8 @@ class Segment:
         """The index of aborted transactions, or None if there are none."""
         self.damage: tuple[DamagedRange, ...] = ()
         """The ranges that are known to be damaged, in order. Reads stop before them."""
+        self.was_replayed = False
+        """Whether producer state was derived from this file, whose damage may then have affected that state."""
         self.patch_count = 0
         """The number of repairs, each of which invalidates a verification in progress."""
         self._file: File | None = None
@@ -279,7 +282,7 @@ class Segment:
         if is_valid and self.size:
             # The time index of a sealed or cleanly closed segment always ends with the largest timestamp.
             is_valid = times.last_entry[1] < self.next_offset and (
-                len(times) > 0 or self.header_at(0).max_timestamp < 0
+                len(times) > 0 or not self._has_timestamp()
             )
         self._indexes_loaded = True
         if is_valid and self.size and len(times):
@@ -293,6 +296,13 @@ class Segment:
             except OSError:
                 self._indexes_loaded, self._max_timestamp = False, None  # the next use starts again
                 raise
+
+    def _has_timestamp(self) -> bool:
+        """Return whether the first batch has a timestamp. A corrupt header probably has one."""
+        try:
+            return self.header_at(0).max_timestamp >= 0
+        except CorruptBatch:
+            return True
 
     def _confirms(self, timestamp: int, offset: int) -> bool:
         """Return False if an intact batch contradicts the last entry of the time index, on which retention relies."""

@@ -32,6 +32,7 @@ from strandline_broker.cluster.transitions import depose, renew_epoch, with_isr
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.verify import verify_range, verify_segment
 from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.good_copies import (
@@ -242,8 +243,12 @@ class Repairs(DamageWatcher):
         self.repaired(log, f"{damaged.records} from {source}")
         # A replay may have skipped the range or read its damaged header, and the indexes may lack its batches.
         has_producers = any(header.producer_id >= 0 for _, header in iter_batches(batches))
-        if has_producers and damaged.end_offset > log.replayed_from and not log.staged:
-            log.replay_producers(damaged.first_offset)
+        if (
+            segment.was_replayed
+            and not log.staged
+            and (has_producers or log.first_unstable_offset != ALL_SETTLED)
+        ):
+            log.replay_producers(damaged.first_offset, self._replicas.high_watermark_of(log))
         await verify_range(
             log, 0 if has_producers else segment.base_offset, segment.next_offset, self._executor
         )

@@ -1,0 +1,87 @@
+"""The lowest and the highest value of every topic setting stops neither the cleaner nor any other task."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.extremes import LONG_MAX, logged_exceptions, write_keys
+from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.trio import patch_spec
+
+from strandline_broker.cluster.topic_config import TABLE, ConfigType, InvalidTopicConfig, validate
+from strandline_broker.log import cleaner_worker
+from strandline_broker.problems import Kind
+
+BASE = {
+    "cleanup.policy": "compact,delete",
+    "internal.segment.bytes": "700",
+    "min.cleanable.dirty.ratio": "0.01",
+}
+LIMITS = {ConfigType.INT: (1 << 31) - 1, ConfigType.LONG: LONG_MAX, ConfigType.DOUBLE: 1}
+
+
+def extreme_configs():
+    for setting in TABLE:
+        # The controller rejects a minimum ISR above the number of replicas.
+        if setting.type in LIMITS and setting.supported and setting.name != "min.insync.replicas":
+            high = (
+                LIMITS[setting.type]
+                if setting.maximum is None
+                else min(setting.maximum, LIMITS[setting.type])
+            )
+            low = -LIMITS[setting.type] - 1 if setting.minimum is None else setting.minimum
+            for value in (low, high):
+                policy = {"cleanup.policy": "delete"} if setting.name.startswith("local.") else {}
+                config = BASE | policy | {"retention.ms": "-1", setting.name: str(int(value))}
+                try:
+                    validate(config, tiering=True)
+                except InvalidTopicConfig:
+                    continue
+                yield config
+
+
+def stopped(broker):
+    return [problem.cause for problem in broker.problems if problem.kind is Kind.CLEANER_STOPPED]
+
+
+def test_no_extreme_value_breaks_a_background_task(tmp_path, caplog):
+    async def scenario():
+        async with cluster(tmp_path) as demo:
+            demo.bucket = MemoryStore()
+            keys = {"log_cleaner_backoff_ms": "500", "log_retention_check_interval_ms": "1000"}
+            async with running(demo, log_cleaner_dedupe_buffer_size=str(1 << 20), **keys) as broker:
+                client = await demo.connect(broker)
+                configs = list(extreme_configs())
+                assert len(configs) > 30
+                for number, config in enumerate(configs):
+                    await demo.create_topic(f"t{number}", config=config)
+                for _ in range(2):
+                    for number in range(len(configs)):
+                        await leads(broker, f"t{number}")
+                        await write_keys(client, f"t{number}", demo.machines.clock.now_ms())
+                    await asyncio.sleep(20)
+                assert broker.cleaning.cleaner.metrics.cleanings > len(configs)
+                assert not logged_exceptions(caplog)
+                assert not list(broker.problems)
+                assert not broker.tasks.failures.total()
+
+    run(scenario())
+
+
+def test_a_stopped_cleaner_is_reported_and_resumes_when_the_setting_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        cleaner_worker.Job, "delete_horizon_ms", property(lambda job: job.now_ms + job.delete_retention_ms)
+    )
+
+    async def scenario():
+        async with cluster(tmp_path) as demo, running(demo, log_cleaner_backoff_ms="500") as broker:
+            await demo.create_topic("t", config=BASE | {"delete.retention.ms": str(LONG_MAX)})
+            await leads(broker, "t")
+            await write_keys(await demo.connect(broker), "t", demo.machines.clock.now_ms())
+            await until(lambda: stopped(broker))
+            await patch_spec(demo.store, "Topic", "t", "config", BASE)
+            await until(lambda: broker.cleaning.cleaner.metrics.cleanings)
+            assert not stopped(broker)
+
+    run(scenario())

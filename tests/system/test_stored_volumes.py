@@ -1,0 +1,62 @@
+"""The volumes of earlier versions pass the scrub unchanged in content, although their small files have no checksum."""
+
+import asyncio
+import tarfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from strandline_broker.log.checksums import is_intact
+from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.manager import LogManager
+from strandline_broker.log.small_files import check_small_files
+from strandline_broker.log.verify import verify_range
+from strandline_broker.seams.clock import SystemClock
+from strandline_broker.seams.local_disk import LocalDisk
+
+ARCHIVES = sorted(Path(__file__).with_name("data").glob("format-[125].tar.*"))
+TEXT_FILES = ("partition.metadata", "tier-log-start", "log-start-offset", "leader-epoch-checkpoint")
+
+
+class NoDamage(DamageWatcher):
+    def damage_changed(self, log):
+        pytest.fail(f"{log.directory}: {log.damage}")
+
+    def repaired(self, log, what):
+        pytest.fail(f"{log.directory}: {what}")
+
+
+def fields(volume):
+    """Return the fields of each text file, split as the earlier versions split them."""
+    return {path: path.read_text().split() for name in TEXT_FILES for path in volume.glob(f"*/{name}")}
+
+
+async def scrub(logs):
+    with ThreadPoolExecutor(1) as executor:
+        for key, log in logs.logs.items():
+            log.watcher = NoDamage()
+            await check_small_files(log, logs.topic_id(*key), executor)
+            assert await verify_range(log, 0, log.end_offset, executor)
+
+
+def test_every_format_has_an_archive():
+    assert len(ARCHIVES) == 3
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
+def test_the_scrub_finds_no_damage_and_adds_checksums(archive, tmp_path):
+    with tarfile.open(archive) as opened:
+        opened.extractall(tmp_path, filter="data")
+    volume = min(path.parent for path in tmp_path.rglob("meta.json"))
+    before = fields(volume)
+    logs = LogManager(LocalDisk(volume), SystemClock())
+    logs.open()
+    assert logs.logs
+    assert not logs.offline
+    asyncio.run(scrub(logs))
+    assert logs.close()
+    for path, words in before.items():
+        if path.name != "leader-epoch-checkpoint":  # opening a log drops an epoch without records
+            assert path.read_text().split() == words, path
+            assert is_intact(path.read_bytes()), path
