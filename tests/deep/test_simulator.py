@@ -16,6 +16,7 @@ from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.mode import COMBINED_COUNTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
+from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.schedule import DURATION_S, FAULTS_LEAST, OPERATIONS_LEAST
@@ -43,12 +44,13 @@ EXERCISED = {
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
     "combined": (4, dict.fromkeys(COMBINED_COUNTS, 0)),
 }
-MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | SHARE_MUTANTS
+MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
 MUTANT_NAMES = [
     *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
     *search.sample(BUCKET_MUTANTS, in_slice=1),
     *COMBINED_MUTANTS,
     *search.sample(SHARE_MUTANTS, in_slice=3),
+    *search.sample(VOLUME_MUTANTS, in_slice=2),
 ]
 # A mutant that no longer fits the function that it replaces only raises exceptions.
 HARNESS_ERRORS = {"broken off", "broken client", "broken simulator", "logged error", "unhandled error"}

@@ -99,7 +99,7 @@ class Faults:
         if cluster.bucket is not None:
             cluster.bucket.heal()
         for node in cluster.nodes:
-            node.speed.stall_s = 0.0
+            node.speed.stall_s = node.speed.hangs_until = 0.0
             node.disk.capacity = _USUAL_CAPACITY
             node.disk.clear_faults()
             node.disk.on_operation = None

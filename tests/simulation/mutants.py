@@ -11,6 +11,7 @@ from typing import Any
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
+from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Step
 from tests.simulation.tiering_mutants import TIERING_MUTANTS
@@ -267,4 +268,5 @@ MUTANTS: dict[str, Mutant] = {
     **BUCKET_MUTANTS,
     **COMBINED_MUTANTS,
     **SHARE_MUTANTS,
+    **VOLUME_MUTANTS,
 }

@@ -39,8 +39,11 @@ def _gives_up(operation: str, path: str) -> bool:
 class DiskSpeed:
     """How long blocking work takes on one machine."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, now: Callable[[], float]) -> None:
         self._rng = rng
+        self._now = now
+        self.hangs_until = 0.0
+        """No job finishes before this time."""
         self.usual_s = (0.0003, 0.003)
         self.stall_s = 0.0
         """The maximum additional duration of a job."""
@@ -48,7 +51,8 @@ class DiskSpeed:
     def draw(self) -> float:
         """Return the time of one job."""
         low, high = self.usual_s
-        return low + (high - low) * self._rng.random() + self.stall_s * self._rng.random()
+        hang_s = max(self.hangs_until - self._now(), 0.0)
+        return hang_s + low + (high - low) * self._rng.random() + self.stall_s * self._rng.random()
 
 
 class Node:
@@ -63,7 +67,7 @@ class Node:
         self.journal: Journal = cluster.journal
         self.clock = SimClock(self.loop)
         self.disk = SimDisk()
-        self.speed = DiskSpeed(random.Random(rng.random()))
+        self.speed = DiskSpeed(random.Random(rng.random()), self.loop.time)
         self.boot = 1
         self.lives = 0
         self.broker: Broker | None = None

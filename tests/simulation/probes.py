@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
     from tests.simulation.node import Node
 
+    from strandline_broker.log.log import Log
+
 PartitionId = tuple[bytes, int]
 
 
@@ -166,9 +168,18 @@ class Probes:
                     )
 
 
+def without_damage(log: Log) -> contextlib.AbstractContextManager[None]:
+    """Show a log as it was written. `combined/volumes.py` replaces this function while it flips bits."""
+    return contextlib.nullcontext()
+
+
 def read_batches(partition: Partition, end: int) -> dict[int, bytes]:
     """Return the batches below `end` by base offset."""
-    log = partition.log
+    with without_damage(partition.log):
+        return _read_batches(partition.log, end)
+
+
+def _read_batches(log: Log, end: int) -> dict[int, bytes]:
     batches: dict[int, bytes] = {}
     offset = log.start_offset
     while offset < end:

@@ -27,6 +27,7 @@ from tests.simulation.combined.status import Status
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.combined.unclean import Unclean
+from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import patched
 from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
 from tests.simulation.tiering_schedule import tiering_settings
@@ -53,6 +54,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Tenants,
     Flush,
     Status,
+    Volumes,
     Records,
 )
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
