@@ -60,6 +60,21 @@ def test_writes_resume_soon_after_the_leaders_disk_hangs(tmp_path, pools):
     run(scenario())
 
 
+def test_a_long_sync_that_no_producer_waits_for_moves_no_leadership(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, flush="Replicated") as three:
+            leader = await started(three)
+            stall(leader, "log-sync")
+            assert await three.write(b"during") == [0]
+            leader.replicas.find(TOPIC, 0).log.sync_soon()
+            await asyncio.sleep(10)
+            assert not leader.storage.health.failures
+            stall(leader)
+            await until(lambda: three.leader() not in (leader, None))
+
+    run(scenario())
+
+
 def test_a_follower_whose_disk_hangs_leaves_the_isr(tmp_path):
     async def scenario():
         async with trio(tmp_path) as three:

@@ -10,10 +10,13 @@ import pytest
 from tests.harness import search
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.extremes import LONG_MAX, logged_exceptions, write_keys
+from tests.harness.group_requests import ConsumerMember, ask, commit_body, coordinator
 from tests.harness.in_process import run
+from tests.harness.share_client import ShareMember
 from tests.harness.trio import TOPIC, trio
 
 from strandline_broker.config.broker import BrokerConfig, ConfigError, spec_of
+from strandline_broker.wire.apis import ApiKey
 
 CONFIG = {"cleanup.policy": "compact", "internal.segment.bytes": "700", "min.cleanable.dirty.ratio": "0.01"}
 FAST = {"log_cleaner_backoff_ms": "300", "log_scrub_interval_ms": "1000"}
@@ -27,6 +30,24 @@ def extremes():
             yield f"{field.name}={LONG_MAX if spec.maximum is None else spec.maximum}"
 
 
+async def use_coordinators(three):
+    client = await three.made.connect(await coordinator(three))
+    await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: 1}))
+    await ConsumerMember("consumer").send(client)
+    for broker in three.brokers.values():
+        client = await three.made.connect(broker)
+        await ShareMember("worker", group="queue").heartbeat(client)
+        await ask(client, ApiKey.FIND_COORDINATOR, {"key": "", "key_type": 1, "coordinator_keys": ["id"]})
+        await asyncio.sleep(0.3)
+        body = {
+            "transactional_id": "id",
+            "transaction_timeout": 1000,
+            "producer_id": -1,
+            "producer_epoch": -1,
+        }
+        await client.ask(ApiKey.INIT_PRODUCER_ID, 4, body)
+
+
 @pytest.mark.parametrize("setting", search.sample(extremes(), in_slice=6))
 def test_an_extreme_value_raises_no_exception(tmp_path, caplog, setting):
     name, value = setting.split("=")
@@ -36,11 +57,12 @@ def test_an_extreme_value_raises_no_exception(tmp_path, caplog, setting):
             await three.made.create_topic(TOPIC, replicas=3, config=CONFIG)
             # A limit at its minimum may rightly reject the client or keep the replicas apart.
             with contextlib.suppress(TimeoutError, EOFError, ConnectionError):
-                async with asyncio.timeout(3):
+                async with asyncio.timeout(4):
                     leader = await three.in_sync(3)
                     await write_keys(
                         await three.made.connect(leader), TOPIC, three.made.machines.clock.now_ms()
                     )
+                    await use_coordinators(three)
             await asyncio.sleep(1.5)
             assert not logged_exceptions(caplog)
             assert not any(broker.tasks.failures.total() for broker in three.brokers.values())

@@ -59,8 +59,9 @@ class Flusher:
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. The threads share this deque, so it is never replaced.
         self._queue: deque[list[SyncWork]] = deque()
-        # The first sync of each list that a thread is working on.
         self._running: set[SyncWork] = set()
+        self.shared_syncs: set[SyncWork] = set()
+        """The first work of each running sync of many logs, which may rightly take long."""
         self._threads = 0
         self._threads_wanted = 1
         self._idle: asyncio.Future[None] | None = None
@@ -74,8 +75,9 @@ class Flusher:
             self._start()
 
     def awaited(self) -> list[Hashable]:
-        """Return tokens for the running syncs and for the queue, each of which changes when that work advances."""
-        return [*self._running.copy(), (self, self.groups)] if self._threads else []
+        """Return a token for each running sync of one log and for the queue. A token changes when its work advances."""
+        is_queue_due = self._threads and not self.shared_syncs
+        return [*self._running.copy(), *([(self, self.groups)] if is_queue_due else [])]
 
     def _start(self) -> None:
         """Submit the requested syncs to a thread."""
@@ -107,12 +109,13 @@ class Flusher:
                 works = self._queue.popleft()
             except IndexError:
                 break  # another thread took the last one
-            self._running.add(works[0])
+            running = self._running if len(works) == 1 else self.shared_syncs
+            running.add(works[0])
             if len(works) == 1:
                 works[0].run()
             else:
                 sync_together(works[0].log.disk, works)
-            self._running.discard(works[0])
+            running.discard(works[0])
             done += works
             if self._queue and self._loop.time() - started_s > _SLOW_SYNC_S:
                 self._report(done, ended=False, slow=True)

@@ -15,6 +15,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.fetcher import FETCH_VERSION
 from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteError
@@ -191,11 +192,14 @@ def restored_header(log: Log, damaged: DamagedRange, data: bytes) -> bytes | Non
 
 
 async def read_replacement(damaged: DamagedRange, sources: Sequence[Source]) -> Replacement | Missing:
-    """Collect the batches of a range, each from the first source that has a good copy of it."""
+    """Collect the batches of a range, each from the first source that has a good copy of it.
+
+    The result is incomplete if it is too large for a repair in place.
+    """
     batches: list[bytes] = []
     names: dict[str, None] = {}
     offset = damaged.first_offset
-    while offset < damaged.end_offset:
+    while offset < damaged.end_offset and sum(map(len, batches)) <= MAX_BATCH_BYTES:
         missing = Missing.NO_COPY
         for source in sources:
             found = await source.read(offset)

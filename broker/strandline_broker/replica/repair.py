@@ -206,10 +206,9 @@ class Repairs(DamageWatcher):
         """Take the first step of the module's table that applies. Raises OSError, KafkaError."""
         log, size = partition.log, damaged.end - damaged.start
         failures = attempts.without_copy.pop(damaged, 0)
-        if not 0 < size <= MAX_BATCH_BYTES:
-            await self._copy_again(partition, damaged, sources)
-            return
-        data = await self._loop.run_in_executor(self._executor, segment.file.pread, size, damaged.start)
+        data = b""  # no batches fit a range that is empty or too large for memory
+        if 0 < size <= MAX_BATCH_BYTES:
+            data = await self._loop.run_in_executor(self._executor, segment.file.pread, size, damaged.start)
         if (batch := restored_header(log, damaged, data)) is not None:
             await self._patch(log, segment, damaged, batch, "its own records")
             return

@@ -567,11 +567,14 @@ class Broker:
         self.tasks.keep(self.scrub.run)
 
     async def _watch_deadline(self) -> None:
+        flusher, steps, threads = self.flusher, self.file_worker, self.disk_threads
+        # With `flush: Replicated`, no producer waits for a sync, and one sync may write a whole segment.
+        awaits_syncs = self.config.flush == "Fsync"
         deadline = DiskDeadline(
-            awaited=lambda: self.flusher.awaited() + self.file_worker.awaited(),
-            other_jobs=self.disk_threads.unfinished_jobs,
+            awaited=lambda: steps.awaited() + (flusher.awaited() if awaits_syncs else []),
+            other_jobs=lambda: [*threads.unfinished_jobs(), *flusher.awaited(), *flusher.shared_syncs.copy()],
             write_trial=lambda: self._loop.run_in_executor(
-                self.disk_threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE
+                threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE
             ),
             is_slowness_shared=lambda: most_brokers_unwritable(self.view, self.config.broker_id),
         )
