@@ -153,6 +153,10 @@ loop-syscalls: $(STAMP) ## strace of three brokers: their event loops never wait
 transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused
 	$(BIN)/python -m tests.crash.transactions --minutes 5
 
+.PHONY: restore-points
+restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
+	$(BIN)/python -m tests.crash.point_run
+
 MB ?= 300
 .PHONY: tiering
 tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, every byte compared

@@ -992,6 +992,12 @@ spec:
                       type: string
                       pattern: ^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$
                       maxLength: 36
+                    recoveryTarget:
+                      description: >-
+                        Point returns to the source's last restore point, where every transaction is whole. Newest, the
+                        default, restores everything that was uploaded, which may split transactions.
+                      type: string
+                      enum: [Point, Newest]
                     skipTopics:
                       description: Topics that are not restored, as NAME or NAME-ID.
                       type: array
@@ -2043,6 +2049,33 @@ spec:
                     exactlyOnce:
                       description: Whether records and offsets are those of a flush with stopped applications.
                       type: boolean
+                    point:
+                      description: The restore point that the cluster returned to. It is absent if all uploads were restored.
+                      type: object
+                      properties:
+                        time:
+                          description: Every transaction that was committed before this time is restored.
+                          type: string
+                          format: date-time
+                        offsetsLeftBehind:
+                          description: Uploaded records and transaction markers after the point, which only the source's prefix has.
+                          type: integer
+                          format: int64
+                        uncoveredCount:
+                          description: Partitions that the point does not cover. They came back with all uploads.
+                          type: integer
+                        uncovered:
+                          description: Those partitions, by reason.
+                          type: array
+                          x-kubernetes-list-type: atomic
+                          items:
+                            type: string
+                        deletedTopics:
+                          description: Topics that the source deleted after the point, as NAME-ID.
+                          type: array
+                          x-kubernetes-list-type: atomic
+                          items:
+                            type: string
                     flushTime:
                       description: When the source's last completed flush was requested.
                       type: string
@@ -2121,6 +2154,30 @@ spec:
                     Cluster id that clients see and the bucket uses. It is preserved if the Cluster is deleted and
                     applied again.
                   type: string
+                restorePoint:
+                  description: The newest restore point. It is absent if the cluster takes none.
+                  type: object
+                  properties:
+                    time:
+                      description: The time to which a restore with the recovery target Point returns.
+                      type: string
+                      format: date-time
+                    intervalSeconds:
+                      description: Time between two points.
+                      type: integer
+                      format: int64
+                    uncoveredCount:
+                      description: Partitions that the point does not cover, without those of topics that opted out of uploads.
+                      type: integer
+                    uncovered:
+                      description: Those partitions, by reason.
+                      type: array
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
+                    message:
+                      description: The same in words, and what keeps brokers from taking a new point.
+                      type: string
                 flush:
                   description: The newest flush. Every new value of the annotation strandline.io/flush requests one.
                   type: object

@@ -11,6 +11,7 @@ import sys
 import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from aiobotocore.session import get_session
 from botocore.exceptions import ClientError
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka import admin as kafka
+from tests.crash import point_load
 from tests.crash.kill_load import CLIENT
 from tests.crash.transactions import read_all
 from tests.foreign.java_programs import JavaProgram
@@ -33,6 +35,7 @@ pytestmark = pytest.mark.e2e
 PRODUCTION, STAGING, NAME = "strandline-recovery", "strandline-staging", "events"
 PARTITIONS = 3
 UPLOAD_DEADLINE_S = 10
+POINT_INTERVAL_S = 15
 WORDS = [f"word{number}" for number in range(20)]
 
 
@@ -300,6 +303,36 @@ def test_applications_continue_after_the_namespace_is_lost(production, tmp_path)
     assert all(
         text in message for text in (status["lastUploadTime"], "is unknown", "Exactly-once does not hold")
     )
+
+
+def test_transactions_are_whole_after_the_namespace_is_lost_under_load(production, tmp_path):
+    spec = production.cluster["spec"]
+    spec["bootstrap"]["recoveryTarget"] = "Point"
+    spec["brokerConfig"] |= {"tiering_restore_point_interval_ms": POINT_INTERVAL_S * 1000}
+    for name in point_load.TOPICS:
+        production.add_topic(name)
+    production.apply()
+    journal = tmp_path / "journal"
+    with (
+        point_load.word_count(production.servers, tmp_path / "first"),
+        point_load.bank(production.servers, journal),
+    ):
+        wait_for(lambda: production.read("counts"), READY_S, "the first counts", 2.0)
+        time.sleep(random.uniform(2, 3) * POINT_INTERVAL_S)
+        print(production.demo.cluster()["status"]["restorePoint"]["message"])
+        lost_at = time.time()
+        production.lose()
+
+    point = production.apply()["point"]
+    taken_at = datetime.fromisoformat(point["time"]).timestamp()
+    promised = point_load.committed_before(journal, taken_at)
+    transfers, findings = point_load.check_transfers(production.servers, promised)
+    with point_load.word_count(production.servers, tmp_path / "second") as program:
+        words, wrong_counts = point_load.check_word_counts(production.servers, program)
+    print(f"the point was {lost_at - taken_at:.1f} s old, with {transfers} transfers and {words} words")
+    assert (findings, wrong_counts, point["uncoveredCount"]) == ([], [], 0)
+    assert promised
+    assert lost_at - taken_at <= 2 * POINT_INTERVAL_S
 
 
 def read_only_secret(bucket):

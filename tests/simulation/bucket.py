@@ -26,6 +26,7 @@ from strandline_tiered.keys import (
     ParsedKey,
     SegmentName,
     parse_key,
+    parse_point_key,
     parse_record_key,
 )
 from strandline_tiered.object_store import (
@@ -184,7 +185,7 @@ class Bucket:
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
-        elif parse_record_key(key) is None:
+        elif parse_record_key(key) is None and parse_point_key(key) is None:
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:

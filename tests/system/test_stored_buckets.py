@@ -1,18 +1,25 @@
 """Buckets that released versions wrote are restored by `spec.bootstrap`, although they do not record the Cluster's name.
 
 Each `data/bucket-<commit>.tar.xz` is the bucket of `strandline dev` of that commit, with librdkafka as the client. It has
-40 records in the two partitions of `orders`, the compacted topic `table`, and the group `readers`. Never write them again.
+40 records in the two partitions of `orders`, the compacted topic `table`, and the group `readers`. `bucket-format-6` also
+has a restore point. One transaction was open at the point, and was committed and uploaded later. Never write them again.
 """
 
 import json
 import tarfile
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from tests.crash.transactions import read_all
+from tests.harness import in_process
+from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import committed
 from tests.harness.pages import run
+from tests.harness.points.cluster import restore
 
 MANIFEST = """
 apiVersion: strandline.io/v1alpha1
@@ -31,13 +38,50 @@ def test_the_only_cluster_of_an_old_bucket_is_restored(tmp_path, commit):
     options = ("--bucket", str(tmp_path / "bucket"), "--manifests", str(tmp_path / "git"))
     with DevCluster(tmp_path / ".strandline", options=options) as cluster:
         consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "readers"})
-        committed = consumer.committed([TopicPartition("orders", 0), TopicPartition("orders", 1)], timeout=60)
+        offsets = consumer.committed([TopicPartition("orders", 0), TopicPartition("orders", 1)], timeout=60)
         consumer.close()
         records = [
             (one.partition(), one.offset(), one.value()) for one in read_all(cluster.bootstrap, "orders", 2)
         ]
         status = json.loads(run(tmp_path, "strandline describe cluster -o json").stdout)["status"]["restore"]
     assert sorted(records) == sorted((number % 2, number // 2, b"order %d" % number) for number in range(40))
-    assert [one.offset for one in committed] == [7, 20]
+    assert [one.offset for one in offsets] == [7, 20]
     assert (status["topics"], status["exactlyOnce"], status["emptyTopics"]) == (2, False, ["table"])
-    assert "an older release wrote the source" in status["warnings"][0]
+    assert any("an older release wrote the source" in warning for warning in status["warnings"])
+
+
+@pytest.mark.parametrize("target", ["Point", "Newest"])
+@pytest.mark.parametrize("version", ["b037290", "633f285", "863d7dfb", "format-6"])
+def test_every_stored_bucket_is_restored_with_either_target(tmp_path, version, target):
+    bucket = MemoryStore()
+    with tarfile.open(Path(__file__).with_name("data") / f"bucket-{version}.tar.xz") as archive:
+        files = (member for member in archive if member.isfile())
+        bucket.objects.update(
+            {file.name.removeprefix("./"): archive.extractfile(file).read() for file in files}
+        )
+    (cluster_id,) = {UUID(key.partition("/")[0]) for key in bucket.objects if "/topics/" in key}
+
+    async def check_offsets(_, client):
+        assert await committed(client, group="readers") == {("orders", 0): 7, ("orders", 1): 20}
+
+    async def test():
+        restored = await restore(tmp_path, bucket, cluster_id, target, inspect=check_offsets)
+        late = [b"late"] if (version, target) == ("format-6", "Newest") else []
+        for index in range(2):
+            assert restored.values("orders", index) == [b"order %d" % n for n in range(index, 40, 2)] + late
+        assert ("point" in restored.status) == ((version, target) == ("format-6", "Point"))
+        if version in ("863d7dfb", "format-6"):
+            assert restored.values("table") == [b"value"]
+
+    in_process.run(test())
+
+
+def test_the_command_restores_the_stored_point(tmp_path):
+    with tarfile.open(Path(__file__).with_name("data") / "bucket-format-6.tar.xz") as archive:
+        archive.extractall(tmp_path / "bucket", filter="data")
+    (source,) = (tmp_path / "bucket").iterdir()
+    options = ("--bucket", tmp_path / "bucket", "--from", source.name, "--data-dir", tmp_path / "new")
+    assert "transactions may be split" in strandline("tier", "restore", *options, "--dry-run")
+    output = strandline("tier", "restore", *options, "--recovery-target", "Point", "--deep")
+    assert "the time of its last restore point" in output
+    assert "2 uploaded records from after the point" in output

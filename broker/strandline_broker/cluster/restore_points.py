@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 from strandline_broker.cluster.flush import parse_annotation
 from strandline_broker.cluster.model import ClusterState
 
-MIN_DEFAULT_INTERVAL_MS: Final = 60_000
-"""The default interval is the upload deadline, but at least this long."""
 MAX_UNCOVERED_TEXTS: Final = 10
 
 

@@ -29,6 +29,13 @@ class RestorePhase(StrEnum):
     SKIPPED = "Skipped"
 
 
+class RecoveryTarget(StrEnum):
+    """The state that a restore returns to: the last restore point, or everything that was uploaded."""
+
+    POINT = "Point"
+    NEWEST = "Newest"
+
+
 class RestoreStatus(NamedTuple):
     """The value of the annotation. `text` is its stored form, which a compare-and-swap tests."""
 
@@ -73,6 +80,7 @@ class BootstrapSpec(NamedTuple):
     cluster_id: str
     source: Mapping[str, Any] | None
     skip_topics: frozenset[str]
+    recovery_target: RecoveryTarget
 
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:
@@ -89,4 +97,5 @@ class BootstrapSpec(NamedTuple):
             given.get("clusterId", "").lower(),
             source,
             frozenset(given.get("skipTopics") or ()),
+            RecoveryTarget(given.get("recoveryTarget", RecoveryTarget.NEWEST)),
         )

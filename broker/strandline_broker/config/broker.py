@@ -137,11 +137,14 @@ class TieringConfig:
         minimum=1000,
     )
     tiering_restore_point_interval_ms: int = key(
-        0,
-        "Interval between restore points, or 0 for none. With -1, a cluster that uses transactions takes them at the "
-        "interval of `tiering_max_unuploaded_age_ms`, but at most once a minute. Each point uploads every partition that "
+        -1,
+        "Interval between restore points, which counts as at least 1 s, or 0 for none. "
+        "With -1, a cluster that uses transactions takes them at the "
+        "interval of `tiering_max_unuploaded_age_ms`, between a minute and a day. "
+        "Each point uploads every partition that "
         "has new records, and deletions in the bucket wait for the next point.",
         minimum=-1,
+        maximum=7 * 24 * 3_600_000,
     )
     tiering_uploads_max: int = key(
         4, "Maximum number of concurrent segment uploads per broker.", minimum=1, maximum=64

@@ -12,11 +12,15 @@ class CommitHold:
         self._loop = loop
         self._lapse: asyncio.TimerHandle | None = None
         self._released = asyncio.Event()
+        self._began = 0.0
+        self.last_s = 0.0
+        """How long the last hold lasted."""
 
     def begin(self, limit_s: float) -> None:
         """Park commits until `end` is called, for at most `limit_s`."""
         assert self._lapse is None, "holds do not overlap"
         self._released.clear()
+        self._began = self._loop.time()
         self._lapse = self._loop.call_later(limit_s, self.end)
 
     def end(self) -> bool:
@@ -24,6 +28,7 @@ class CommitHold:
         lapse, self._lapse = self._lapse, None
         if lapse is not None:
             lapse.cancel()
+            self.last_s = self._loop.time() - self._began
         self._released.set()
         return lapse is not None
 

@@ -31,6 +31,7 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from strandline_broker import limits
+from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.problem_report import count_problems
 from strandline_broker.monitoring.reports import TopicTier
@@ -926,6 +927,34 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     ),
 )
 
+# Read from a broker only while restore points are on.
+_POINTS: Final[tuple[_Row[Broker], ...]] = (
+    _Row(
+        "strandline_restore_point_age_seconds",
+        _GAUGE,
+        "Age of the cluster's newest restore point, or the time since points were turned on. Absent while they are off.",
+        lambda broker: points_of(broker.view.state).age_ms(broker.clock.now_ms()) / 1000,
+    ),
+    _Row(
+        "strandline_restore_point_interval_seconds",
+        _GAUGE,
+        "Interval between restore points.",
+        lambda broker: points_of(broker.view.state).interval_ms / 1000,
+    ),
+    _Row(
+        "strandline_restore_point_hold_seconds",
+        _GAUGE,
+        "How long this broker held commits for the last restore point.",
+        lambda broker: broker.transactions.hold.last_s,
+    ),
+    _Row(
+        "strandline_restore_point_uncovered_partitions",
+        _GAUGE,
+        "Partitions that the newest restore point does not cover, without those that opted out of uploads.",
+        lambda broker: points_of(broker.view.state).uncovered_count,
+    ),
+)
+
 # Offset snapshots, topic manifests and sweeps.
 _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
@@ -1093,6 +1122,8 @@ def begin_snapshot(broker: Broker) -> Snapshot:
         snapshot.bucket = [*_read(_BUCKET, broker.tiering), *_read(_COST, cost)]
     if broker.keeper is not None:
         snapshot.keeper = _read(_KEEPER, broker.keeper)
+        if points_of(broker.view.state).interval_ms:
+            snapshot.keeper += _read(_POINTS, broker)
     for topic, _, _ in broker.replicas.unopened():
         snapshot.topics.setdefault(topic, TopicTotals()).failed += 1
     return snapshot

@@ -264,6 +264,24 @@ groups:
           summary: "Records of {{ $labels.topic }} reach the bucket late"
           description: "The oldest have waited for {{ $value | humanizeDuration }}. The limit is twice the default of tiering_max_unuploaded_age_ms."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#tieringprotected-is-false
+      - alert: StrandlineRestorePointOld
+        expr: max by (namespace) (strandline_restore_point_age_seconds > 2 * strandline_restore_point_interval_seconds)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The newest restore point is {{ $value | humanizeDuration }} old"
+          description: "If everything is lost now, a restore returns that far. status.restorePoint of the Cluster has the time and the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-restore-point-is-old-or-incomplete
+      - alert: StrandlineRestorePointIncomplete
+        expr: max by (namespace) (strandline_restore_point_uncovered_partitions) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Restore points do not cover {{ $value }} partitions"
+          description: "A restore may split transactions there. status.restorePoint of the Cluster names the partitions and the causes."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-restore-point-is-old-or-incomplete
       - alert: StrandlineGroupFallsBehind
         expr: >-
           max by (namespace, group, topic) (strandline_group_lag_records) > 1000

@@ -199,6 +199,13 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     type=click.IntRange(1, 10_000),
     help="Size of the new cluster, which also caps replication factors. Default: the Cluster's size, or at least 3.",
 )
+@click.option(
+    "--recovery-target",
+    type=click.Choice(["point", "newest"], case_sensitive=False),
+    default="newest",
+    show_default=True,
+    help="point returns to the last restore point, where transactions are whole. newest restores all uploads.",
+)
 @click.option("--deep", is_flag=True, help="Read every copy back; check every block and every batch.")
 @click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
 @_json_option
@@ -211,6 +218,7 @@ def restore(
     left_out: tuple[str, ...],
     include_deleted: bool,
     brokers: int | None,
+    recovery_target: str,
     deep: bool,
     dry_run: bool,
     as_json: bool,
@@ -219,15 +227,21 @@ def restore(
 
     Stop the old cluster first. The new cluster must be empty and never started. It gets a new id, and objects are copied
     to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
-    cluster with the same bucket. Each partition continues after its last record in the bucket.
+    cluster with the same bucket. Each partition continues after its last restored record.
     """
+    from strandline_broker.cluster.restore_status import RecoveryTarget
     from strandline_tiered.restore_plan import Choice
 
     in_kubernetes = namespace is not None or cluster_name is not None
     if in_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
     options = tier_restore.RestoreOptions(
-        source, Choice(frozenset(topics), frozenset(left_out), include_deleted), brokers, dry_run, deep
+        source,
+        Choice(frozenset(topics), frozenset(left_out), include_deleted),
+        brokers,
+        dry_run,
+        deep,
+        RecoveryTarget(recovery_target.capitalize()),
     )
 
     def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:

@@ -31,16 +31,18 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.patches import annotate_state
+from strandline_broker.cluster.restore_status import RecoveryTarget
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_cli.commands.tier_bucket import BucketChoice, opened
 from strandline_cli.dev.bucket import record_bucket
 from strandline_cli.output import plural
-from strandline_cli.restore.copy import Copy, SourceChangedError
+from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import Report
 from strandline_cli.restore.source import StalledError, find_by_id, source_of
+from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_cli.store.stored_cluster import read_world
 from strandline_operator.controller.conditions import first_names
@@ -65,6 +67,7 @@ class RestoreOptions:
     brokers: int | None
     dry_run: bool
     deep: bool
+    target: RecoveryTarget = RecoveryTarget.NEWEST
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +155,7 @@ async def _restore(
         choice=options.choice,
         attempt=await next_attempt(bucket, cluster_id),
         started_at_ms=time.time_ns() // 1_000_000,
+        target=options.target,
         strict=True,
         deep=options.deep,
     )
@@ -288,9 +292,15 @@ async def _explain(
 
     The advice must never delete a Topic while its Cluster exists, because the old cluster would purge the topic.
     """
+    to_point = options.target is RecoveryTarget.POINT
+    newest = (
+        ". --recovery-target newest restores all uploads, which may split transactions" if to_point else ""
+    )
+    if error.reason == POINT_UNUSABLE:
+        return f"{error.problem}{newest}"
     if error.reason == "Damaged" and error.advice:
         verify = f"strandline tier verify --deep --cluster {options.source}"
-        return f"{error.problem}. --leave-out TOPIC restores all but a topic; `{verify}` shows all damage"
+        return f"{error.problem}. --leave-out TOPIC restores all but a topic; `{verify}` shows all damage{newest}"
     if error.reason != _NOT_EMPTY:
         return error.problem
     problem = f"{destination.where} is not empty: {error.problem}"
@@ -329,6 +339,7 @@ def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
         *(("--topic", name) for name in sorted(choice.topics)),
         *(("--leave-out", name) for name in sorted(choice.left_out)),
         ("--brokers", options.brokers),
+        ("--recovery-target", "point" if options.target is RecoveryTarget.POINT else None),
     )
     yield from (word for flag, value in values if value for word in (flag, str(value)))
     flags = (

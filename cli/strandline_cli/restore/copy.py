@@ -7,13 +7,15 @@ from dataclasses import replace
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import partition_for
+from strandline_broker.cluster.restore_status import RecoveryTarget
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.objects import tiers
 from strandline_cli.restore.source import Source, StalledError
+from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import PartitionKeys
 from strandline_tiered.object_store import NoSuchObject, ObjectStore
-from strandline_tiered.restore import BucketRestore, has_changed, read_cluster, read_partition
+from strandline_tiered.restore import BucketRestore, has_changed, read_partition
 from strandline_tiered.restore_plan import (
     Choice,
     FoundPartition,
@@ -28,10 +30,6 @@ from strandline_tiered.restore_plan import (
 
 _MAX_ROUNDS = 20
 _MAX_PROBLEMS = 5
-
-
-class SourceChangedError(Exception):
-    """The source changed too much for this attempt. The next attempt keeps the objects that were copied."""
 
 
 class Copy:
@@ -49,6 +47,7 @@ class Copy:
         choice: Choice,
         attempt: int,
         started_at_ms: int,
+        target: RecoveryTarget = RecoveryTarget.NEWEST,
         strict: bool = False,
         deep: bool = False,
     ) -> None:
@@ -58,13 +57,14 @@ class Copy:
         self.choice = choice
         self.attempt = attempt
         self.started_at_ms = started_at_ms
+        self._target = target
         self._strict = strict
         self._writer = BucketRestore(
             bucket,
             log_check=BatchCheck if deep else None,
             source=source.bucket if source.is_elsewhere else None,
         )
-        self._listed: list[FoundTopic] = []
+        self.state = SourceState()
         self.progress = self._writer.progress
         self.found: list[FoundTopic] = []
         """The source's topics. `topics` and `offsets` are their plan."""
@@ -75,11 +75,13 @@ class Copy:
         """The keys of earlier attempts that the caller must delete after `run`."""
 
     async def prepare(self) -> None:
-        """Read the source and plan. Writes nothing. Raises StalledError, ObjectStoreError."""
-        self._listed = await read_cluster(self.source.bucket, self.source.cluster_id)
+        """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
+        self.state = await read_source(self.source, self._target)
         # A topic without a manifest and without data was created in the source's last moments.
-        self.found = [topic for topic in self._listed if topic.manifest or topic.problem or _has_data(topic)]
-        if self._strict and (unknown := self.choice.unknown(self._listed)):
+        self.found = [
+            topic for topic in self.state.topics if topic.manifest or topic.problem or _has_data(topic)
+        ]
+        if self._strict and (unknown := self.choice.unknown(self.state.topics)):
             raise StalledError(
                 "UnknownTopic",
                 f"there is no topic {', '.join(unknown)} in the bucket; `strandline tier ls` shows the names and ids",
@@ -106,7 +108,13 @@ class Copy:
         if problems := (*plan.problems, *self.offsets.problems):
             problem = "; ".join(problems[:_MAX_PROBLEMS])
             is_selection = self.choice.topics and not any(topic.damage for topic in self.found)
-            raise StalledError("InvalidSelection", problem) if is_selection else self.source.damaged(problem)
+            raise StalledError("InvalidSelection", problem) if is_selection else self._damaged(problem)
+
+    def _damaged(self, problem: str) -> StalledError:
+        error = self.source.damaged(problem)
+        if self.state.point is None:
+            return error
+        return StalledError(error.reason, problem, f"{error.advice}. {unusable(problem).advice}")
 
     def keep(self, topics: frozenset[str]) -> None:
         """Add the topics that an earlier run restored to the plan. Raises StalledError."""
@@ -127,9 +135,11 @@ class Copy:
                     [partition for partition in partitions if not missing or partition.keys in missing]
                 )
             except FormatError as error:
-                raise self.source.damaged(str(error)) from error
+                raise self._damaged(str(error)) from error
             if not missing:
                 break
+            if self.state.point is not None:
+                await check_point(self.source, self.state.point)
             self.found = [await self._reread(topic, missing) for topic in self.found]
             self._plan()
         else:
@@ -137,7 +147,9 @@ class Copy:
         await self._writer.topic_manifests(self._planned)
         await self._writer.offsets(self.offsets)
         self.leftovers = await self._writer.leftovers(self.target_id, self._planned, self.offsets)
-        self.source_is_writing = await has_changed(self.source.bucket, self.source.cluster_id, self._listed)
+        self.source_is_writing = await has_changed(
+            self.source.bucket, self.source.cluster_id, self.state.newest
+        )
 
     async def _reread(self, topic: FoundTopic, missing: Mapping[PartitionKeys, NoSuchObject]) -> FoundTopic:
         """Return the topic with the current manifests of the partitions that lost an object.
@@ -147,7 +159,8 @@ class Copy:
         partitions: list[FoundPartition] = []
         for old in topic.partitions:
             error = missing.get(old.keys._replace(cluster_id=self.target_id))
-            new = old if error is None else await read_partition(self.source.bucket, old.keys)
+            is_fixed = error is None or self.state.is_at_point(old.keys)
+            new = old if is_fixed else await read_partition(self.source.bucket, old.keys)
             if error is not None and new.manifest is None and not topic.is_deleted:
                 raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
             if error is not None and new.manifest in (None, old.manifest):

@@ -13,9 +13,10 @@ from strandline_broker.cluster.flush import is_opted_out
 from strandline_cli.output import format_table, plural
 from strandline_cli.restore.access import RestoredAccess
 from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.point_report import PointReport
+from strandline_cli.restore.target import matches_flush
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.validation.quantity import format_time, size
-from strandline_tiered.flush_digest import contents_digest
 from strandline_tiered.manifest import NO_TIMESTAMP
 from strandline_tiered.restore import Progress
 from strandline_tiered.restore_plan import DELETED, SNAPSHOT_TOPICS, TIERING, GroupReport, PartitionPlan
@@ -61,6 +62,8 @@ class Report:
         self._skipped = [label for label, _ in copy.topics.skipped if label not in purged]
         self._deleted = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
         self._shrunk = [topic for topic in self._topics if topic.manifest.replicas > brokers]
+        point = copy.state.point
+        self._point = PointReport(point, copy.state, restored, copy.source.cluster_id) if point else None
         self._obstacle = self._exactly_once_obstacle()
         self.exactly_once = not self._obstacle
         self.warnings = [*self._record_warnings(), *self._topic_warnings(), *self._access_warnings()]
@@ -88,23 +91,18 @@ class Report:
         )
         if is_partial or any(topic.is_deleted for topic in self._found):
             return "topics were left out or undeleted"
-        partitions = [partition for topic in live for partition in topic.partitions]
-        digest = contents_digest(
-            [
-                (part.keys.topic_id, part.keys.partition, part.manifest.upload_from)
-                for part in partitions
-                if part.manifest
-            ],
-            [part.offsets for part in partitions if part.offsets is not None],
-        )
-        if self._flush is None or not self._flush.quiescent or self._flush.contents != digest:
+        if not matches_flush(self._source, live):
             return "records and committed offsets are from different moments"
         return ""
 
     def _record_warnings(self) -> Iterator[str]:
+        if self._point is not None:
+            yield from self._point.warnings()
+        if self.copy.state.warning:
+            yield self.copy.state.warning
         if self._flush is not None and self._flush.written_after:
             yield "clients wrote to the source after its last flush; what was not uploaded since then is missing"
-        if not self.exactly_once:
+        if not self.exactly_once and self._point is None:
             yield "an unknown number of records may be missing after the last upload; the known gap does not count them"
         if self._record is not None and (blocked := self._record.blocked_flush) is not None:
             time = format_time(blocked.requested_at_ms)
@@ -155,6 +153,8 @@ class Report:
     def _verdict(self) -> str:
         if self._flush is not None and self.exactly_once:
             return f"as of the flush at {format_time(self._flush.requested_at_ms)}; exactly-once holds"
+        if self._point is not None:
+            return self._point.verdict
         return f"Exactly-once does not hold, because {self._obstacle}"
 
     def status_fields(self) -> dict[str, Any]:
@@ -182,6 +182,7 @@ class Report:
             "partitions": sum(topic.manifest.partitions for topic in self._topics),
             "groups": sum(bool(group.restored) for group in groups),
             "exactlyOnce": self.exactly_once,
+            "point": self._point.to_object() if self._point else None,
             "flushTime": format_time(self._flush.requested_at_ms) if self._flush else None,
             "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
             "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
@@ -204,6 +205,8 @@ class Report:
         more = "; see status.restore.warnings" if self.warnings else ""
         if self.exactly_once:
             return f"{restored}, {self._verdict}{more}"
+        if self._point is not None:
+            return f"{restored}. {self._verdict}{more}"
         upload = "Nothing was uploaded" + (
             f" after {fields['lastUploadTime']}" if fields["lastUploadTime"] else ""
         )
@@ -240,6 +243,7 @@ class Report:
             "skipped": [{"topic": label, "why": why} for label, why in self.copy.topics.skipped],
             "access": self._access_object() if self.is_done and self._source.access_record else None,
             "exactlyOnce": self.exactly_once,
+            "point": self._point.to_object() if self._point else None,
             "notes": self.notes,
             "warnings": self.warnings,
             "progress": asdict(self.copy.progress) if self.is_done else None,

@@ -32,7 +32,7 @@ from strandline_broker.cluster.store import (
     StoreError,
     Unavailable,
 )
-from strandline_cli.restore.copy import Copy, SourceChangedError
+from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import progress_fields
@@ -44,6 +44,7 @@ from strandline_cli.restore.source import (
     passed_over,
     source_of,
 )
+from strandline_cli.restore.target import SourceChangedError
 from strandline_operator.validation.quantity import format_time, size
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
@@ -187,6 +188,7 @@ class Attempt:
                 choice=Choice(left_out=self._spec.skip_topics),
                 attempt=int(self._kept["attempt"] or 0) + 1,
                 started_at_ms=self._started_at_ms,
+                target=self._spec.recovery_target,
             )
             restore = Restore(copy, self._target(self._cluster))
             await restore.prepare()

@@ -411,7 +411,8 @@ def bucket_line(status: Mapping[str, Any]) -> str:
             if pressure["reason"] == Reason.PRODUCERS_REFUSED
             else "producers are throttled"
         )
-    return f"bucket: {', '.join(parts)}"
+    point = f"; {status['restorePoint']['message']}" if "restorePoint" in status else ""
+    return f"bucket: {', '.join(parts)}{point}"
 
 
 def bucket_problems(status: Mapping[str, Any]) -> list[str]:

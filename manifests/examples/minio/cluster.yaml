@@ -9,6 +9,7 @@ spec:
   # A new Cluster of this name restores its predecessor from the bucket.
   bootstrap:
     fromBucket: IfPresent
+    recoveryTarget: Point # keeps transactions whole
   tiering:
     bucket: records
     endpointUrl: http://s3:9000 # omit for AWS

@@ -37,6 +37,7 @@ from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
+from strandline_operator.controller.restore_points import point_status
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.status import (
@@ -366,6 +367,8 @@ def _decide_cluster_status(
     slices = (part for sets in world.sets for part in sets.slices)
     if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
         status["flush"] = flush.to_object()
+    if (point := point_status(world.state)) is not None:
+        status["restorePoint"] = point
     if status != world.cluster.status:
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)

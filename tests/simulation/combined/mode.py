@@ -19,6 +19,7 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
 from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.points import Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
@@ -55,6 +56,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Flush,
     Status,
     Volumes,
+    Points,
     Records,
 )
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)

@@ -93,7 +93,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
         kinds.update(step.kind for step in schedule.steps)
     operations = {"delete-topic", "delete-oldest", "move", "scale", "elect-preferred"}
     features = {"change-policy", "flush", "pause-member", "set-acls", "start-members", "long-outage"}
-    features |= {"damage-object", "corrupt-upload", "misread-segment"}
+    features |= {"damage-object", "corrupt-upload", "misread-segment", "lose-cluster"}
     shares = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset"}
     shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
     tenants = {"add-tenants", "share-tenant-topic", "claim-access"}

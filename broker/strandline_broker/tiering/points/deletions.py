@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 MIN_UPDATE_INTERVAL_S = 0.5
 
 
-class DeletionGuard:
+class PinKeeper:
     """Applies the transitions of `Pins` to every archiver. Create it before the first archiver starts."""
 
     def __init__(self, tiering: Tiering, view: ClusterView, store: ClusterStore) -> None:

@@ -18,7 +18,7 @@ from strandline_broker.tiering.offset_snapshots import Capture
 from strandline_broker.tiering.points.cuts import PartitionCuts
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
 from strandline_tiered.keys import OffsetsName, PointName
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.object_store import ObjectStoreError, put_verified
 from strandline_tiered.restore_point import PartitionId, encode_part
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
-    from strandline_broker.tiering.points.deletions import DeletionGuard
+    from strandline_broker.tiering.points.deletions import PinKeeper
 
 HOLD_LIMIT_S = 1.0
 MARKERS_LIMIT_S = 0.5
@@ -65,7 +65,7 @@ class Participant:
         self,
         broker_id: int,
         tiering: Tiering,
-        guard: DeletionGuard,
+        pins: PinKeeper,
         *,
         view: ClusterView,
         transactions: TransactionCoordinator,
@@ -74,7 +74,7 @@ class Participant:
     ) -> None:
         self._broker_id = broker_id
         self._tiering = tiering
-        self._guard = guard
+        self._pins = pins
         self._view = view
         self._transactions = transactions
         self._offset_slots = offset_slots
@@ -142,7 +142,7 @@ class Participant:
         return Response()
 
     def _prepare(self, attempt: _Attempt, request: Request) -> None:
-        self._guard.mark(attempt.name)
+        self._pins.mark(attempt.name)
         active: list[Slot[Any]] = [*self._offset_slots(), *self._transactions.active_slots()]
         slots = {(UUID(bytes=slot.partition.topic_id), slot.partition.index): slot for slot in active}
         for key, leader_epoch in request.assigned.items():
@@ -211,8 +211,10 @@ class Participant:
         await attempt.partitions.upload(attempt.interval_s)
         key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
         try:
-            await self._tiering.store.put(
-                key_in_bucket, encode_part(attempt.name, attempt.partitions.covered, snapshots)
+            await put_verified(
+                self._tiering.store,
+                key_in_bucket,
+                encode_part(attempt.name, attempt.partitions.covered, snapshots),
             )
         except ObjectStoreError as error:
             return f"it cannot write to the bucket: {error}"

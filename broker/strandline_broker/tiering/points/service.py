@@ -12,7 +12,7 @@ from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.net.connection import Pending
 from strandline_broker.problems import Tier
-from strandline_broker.tiering.points.deletions import DeletionGuard
+from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Links, Request, Response, Step
 from strandline_broker.tiering.points.participant import Participant
 from strandline_broker.tiering.points.writer import PointWriter
@@ -62,11 +62,11 @@ class RestorePoints:
         self._tasks = tasks
         self._open_links = partial(Links, config.broker_id, self._serve, connect)
         self._reported_repairs = 0
-        self._guard = DeletionGuard(tiering, view, store)
+        self._pins = PinKeeper(tiering, view, store)
         self.participant = Participant(
             config.broker_id,
             tiering,
-            self._guard,
+            self._pins,
             view=view,
             transactions=transactions,
             offset_slots=offset_slots,
@@ -85,7 +85,7 @@ class RestorePoints:
 
     def start(self) -> None:
         """Start the background work, which runs until the broker's tasks are cancelled."""
-        self._tasks.keep(self._guard.run)
+        self._tasks.keep(self._pins.run)
         self._tasks.keep(self.writer.run)
         self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
 

@@ -24,7 +24,6 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.patches import swap_annotation
 from strandline_broker.cluster.restore_points import (
     MAX_UNCOVERED_TEXTS,
-    MIN_DEFAULT_INTERVAL_MS,
     PointState,
     points_of,
 )
@@ -33,7 +32,7 @@ from strandline_broker.tiering.points.attempt import Attempt, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import PointName
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.object_store import ObjectStoreError, put_verified
 from strandline_tiered.restore_point import (
     OPTED_OUT,
     Point,
@@ -57,6 +56,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+MIN_INTERVAL_MS = 1_000
+DEFAULT_INTERVAL_RANGE_MS = (60_000, 24 * 3_600_000)
+"""The default interval is the upload deadline, within these limits."""
 PERIOD_SHARE = 0.95
 """Attempts begin a little more often than the interval, so that a deadline of the same length seals no extra segment."""
 MAX_SETBACKS = 2
@@ -117,12 +119,18 @@ class PointWriter:
     def interval_ms(self) -> int:
         """The interval between points, or 0 if they should be off."""
         config, view = self._config, self._view
-        if view.format_version < FORMAT_6:
+        configured_ms = config.tiering_restore_point_interval_ms
+        if view.format_version < FORMAT_6 or configured_ms == 0:
             return 0
-        if config.tiering_restore_point_interval_ms >= 0:
-            return config.tiering_restore_point_interval_ms
+        if configured_ms > 0:
+            return max(configured_ms, MIN_INTERVAL_MS)
         uses_transactions = TRANSACTION_STATE in view.topics or (view.state and view.state.uses_transactions)
-        return max(config.tiering_max_unuploaded_age_ms, MIN_DEFAULT_INTERVAL_MS) if uses_transactions else 0
+        shortest_ms, longest_ms = DEFAULT_INTERVAL_RANGE_MS
+        return (
+            min(max(config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
+            if uses_transactions
+            else 0
+        )
 
     def request(self) -> None:
         """Begin an attempt as soon as possible."""
@@ -279,7 +287,9 @@ class PointWriter:
         return previous or Point(PointName(0, 0), 0)
 
     async def _put(self, point: Point) -> None:
-        await self._tiering.store.put(point.name.key(self._tiering.cluster_id), (encode_point(point),))
+        await put_verified(
+            self._tiering.store, point.name.key(self._tiering.cluster_id), (encode_point(point),)
+        )
 
     async def _collect(self, stored: PointName) -> None:
         try:

@@ -1,0 +1,76 @@
+"""What a restore to a point did not bring back, for `report`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any
+from uuid import UUID
+
+from strandline_broker.cluster.flush import describe
+from strandline_cli.output import plural
+from strandline_cli.restore.target import SourceState
+from strandline_operator.controller.conditions import first_names
+from strandline_operator.validation.quantity import format_time
+from strandline_tiered.restore_point import Point
+
+_MAX_LISTED = 50
+
+
+class PointReport:
+    """The point that a restore of `source_id` returned to. `restored` has the ids of the restored topics."""
+
+    def __init__(self, point: Point, state: SourceState, restored: Collection[UUID], source_id: UUID) -> None:
+        self._time = format_time(point.taken_at_ms)
+        self._source_id = source_id
+        self._left_behind = sum(state.left_behind.get(topic_id, 0) for topic_id in restored)
+        self._deleted = [
+            topic.label for topic in state.newest if topic.is_deleted and topic.keys.topic_id in point.topics
+        ]
+        names = {
+            topic.keys.topic_id: topic.keys.topic for topic in state.newest if topic.keys.topic_id in restored
+        }
+        names |= {topic_id: topic.name for topic_id, topic in point.topics.items()}
+        by_reason: dict[str, list[tuple[str, int]]] = {}
+        for (topic_id, index), reason in point.uncovered.items():
+            if topic_id in names:
+                by_reason.setdefault(reason, []).append((names[topic_id], index))
+        self._uncovered_count = sum(map(len, by_reason.values()))
+        self._uncovered = [describe(reason, partitions) for reason, partitions in by_reason.items()][
+            :_MAX_LISTED
+        ]
+
+    @property
+    def verdict(self) -> str:
+        """One sentence, without its period, about the state that came back."""
+        count = self._uncovered_count
+        exception = f", except in {plural(count, 'partition')} that the point does not cover" if count else ""
+        return (
+            f"The cluster returns to {self._time}, the time of its last restore point. Transactions are whole and match "
+            f"the committed offsets{exception}"
+        )
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what the user must know or do."""
+        if self._uncovered:
+            yield (
+                f"the point does not cover {plural(self._uncovered_count, 'partition')}, which came back with all "
+                f"uploads, so transactions may be split there ({'; '.join(self._uncovered[:3])})"
+            )
+        if self._left_behind:
+            yield (
+                f"{plural(self._left_behind, 'uploaded record')} from after the point, counting transaction markers, "
+                f"stayed behind. Keep the prefix {self._source_id}/, because only a second restore with the recovery "
+                "target Newest can read them"
+            )
+        if self._deleted:
+            yield f"the source deleted {plural(len(self._deleted), 'topic')} after the point: {first_names(self._deleted)}"
+
+    def to_object(self) -> dict[str, Any]:
+        """Return `status.restore.point`, which is also `point` in the JSON output of `tier restore`."""
+        return {
+            "time": self._time,
+            "offsetsLeftBehind": self._left_behind,
+            "uncoveredCount": self._uncovered_count,
+            "uncovered": self._uncovered,
+            "deletedTopics": self._deleted[:_MAX_LISTED],
+        }

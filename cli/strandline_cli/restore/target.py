@@ -1,0 +1,128 @@
+"""Reads the state of the source that the recovery target selects: its newest objects, or its restore point (design 7.8)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from uuid import UUID
+
+from strandline_broker.cluster.restore_status import RecoveryTarget
+from strandline_cli.restore.source import Source, StalledError
+from strandline_operator.validation.quantity import format_time
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.flush_digest import contents_digest
+from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.object_store import NoSuchObject
+from strandline_tiered.point_restore import at_point
+from strandline_tiered.restore import read_cluster
+from strandline_tiered.restore_plan import FoundTopic
+from strandline_tiered.restore_point import Point, load_newest_point
+
+POINT_UNUSABLE = "PointUnusable"
+
+
+class SourceChangedError(Exception):
+    """The source changed too much for this attempt. The next attempt keeps the objects that were copied."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceState:
+    """The source's `newest` topics, and the `topics` to restore.
+
+    `point` is the restore point that `topics` belong to, and `left_behind` has the uploaded offsets after it by topic id.
+    Without a point, `warning` says what the user should know about that.
+    """
+
+    newest: Sequence[FoundTopic] = ()
+    topics: Sequence[FoundTopic] = ()
+    point: Point | None = None
+    left_behind: Mapping[UUID, int] = field(default_factory=dict)
+    warning: str = ""
+
+    def is_at_point(self, keys: PartitionKeys) -> bool:
+        """Whether a partition is restored as of the point, so that no newer manifest may replace its plan."""
+        return self.point is not None and (keys.topic_id, keys.partition) not in self.point.uncovered
+
+
+async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
+    """Read the source. Raises StalledError, SourceChangedError, ObjectStoreError."""
+    point, damage = None, ""
+    try:
+        point = await load_newest_point(source.bucket, source.cluster_id)
+    except FormatError as error:
+        damage = f"the restore point is unreadable: {error}"
+    newest = await read_cluster(source.bucket, source.cluster_id)
+    if matches_flush(source, newest):
+        return SourceState(newest, newest)
+    if target is RecoveryTarget.NEWEST:
+        warning = ""
+        if point is not None and not _obstacle(point, newest):
+            warning = (
+                f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
+                "whole; to use it, restore again with the recovery target Point"
+            )
+        return SourceState(newest, newest, warning=warning)
+    if damage:
+        raise unusable(damage)
+    if point is None:
+        return SourceState(
+            newest, newest, warning="the source never stored a restore point, so all uploads are restored"
+        )
+    if obstacle := _obstacle(point, newest):
+        raise unusable(obstacle)
+    try:
+        topics, left_behind = await at_point(source.bucket, source.cluster_id, point, newest)
+    except (FormatError, NoSuchObject) as error:
+        await check_point(source, point)
+        raise unusable(f"a part of the restore point is missing or unreadable: {error}") from error
+    if any(topic.damage for topic in topics):
+        await check_point(source, point)
+    return SourceState(newest, topics, point, left_behind)
+
+
+def _obstacle(point: Point, newest: Sequence[FoundTopic]) -> str:
+    """Return why a point must not be restored, or an empty string."""
+    time = format_time(point.taken_at_ms)
+    if point.withdrawn:
+        return f"the source's restore point was withdrawn at {time}, because {point.withdrawn}"
+    if (last_write_ms := _last_write_ms(newest)) > point.expires_at_ms:
+        return f"the restore point is from {time}, but the source kept uploading until {format_time(last_write_ms)}"
+    return ""
+
+
+def _last_write_ms(topics: Sequence[FoundTopic]) -> int:
+    manifests = (partition.manifest for topic in topics for partition in topic.partitions)
+    return max((manifest.written_at_ms for manifest in manifests if manifest is not None), default=0)
+
+
+def unusable(problem: str) -> StalledError:
+    """Return the error for a point that cannot be restored. Only the user may choose another target."""
+    advice = (
+        "Set spec.bootstrap.recoveryTarget to Newest to restore all uploads, which may split transactions"
+    )
+    return StalledError(POINT_UNUSABLE, problem, advice)
+
+
+async def check_point(source: Source, point: Point) -> None:
+    """Raise SourceChangedError if a newer point explains why objects of this one are missing. Raises ObjectStoreError."""
+    try:
+        newest = await load_newest_point(source.bucket, source.cluster_id)
+    except FormatError:
+        newest = None
+    if newest is None or newest.name != point.name:
+        raise SourceChangedError("the source has replaced its restore point")
+
+
+def matches_flush(source: Source, topics: Sequence[FoundTopic]) -> bool:
+    """Whether the records and offsets are exactly those of a flush with stopped applications."""
+    flush = source.stored.record.flush if source.stored.record is not None else None
+    if flush is None or not flush.quiescent:
+        return False
+    partitions = [partition for topic in topics if not topic.is_deleted for partition in topic.partitions]
+    ends = [
+        (partition.keys.topic_id, partition.keys.partition, partition.manifest.upload_from)
+        for partition in partitions
+        if partition.manifest is not None
+    ]
+    snapshots = [partition.offsets for partition in partitions if partition.offsets is not None]
+    return flush.contents == contents_digest(ends, snapshots)

@@ -1,0 +1,135 @@
+"""Patches that each switch off one rule of restore points (design 7.8)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from dataclasses import replace
+
+from strandline_broker.coordinator.commit_hold import CommitHold
+from strandline_broker.coordinator.markers import MarkerSender
+from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.tiering.archiver import Archiver
+from strandline_broker.tiering.points import cuts, participant, writer
+from strandline_broker.tiering.points.attempt import Attempt
+from strandline_broker.tiering.points.deletions import PinKeeper
+from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.points.service import RestorePoints
+from strandline_cli.restore import copy, target
+from strandline_tiered import point_restore
+
+
+async def _nothing(*_, **__):
+    pass
+
+
+def no_hold():
+    return [(CommitHold, "wait", _nothing)]
+
+
+def hold_only_markers():
+    send = MarkerSender.send
+
+    def delayed(*arguments):
+        asyncio.get_running_loop().call_later(0.5, send, *arguments)
+
+    return [*no_hold(), (MarkerSender, "send", delayed)]
+
+
+def cut_before_offsets():
+    run, swapped = participant.Participant._run, {Step.OFFSETS: Step.CUT, Step.CUT: Step.OFFSETS}
+
+    def mutated(self, attempt, request):
+        return run(self, attempt, request._replace(step=swapped.get(request.step, request.step)))
+
+    return [(participant.Participant, "_run", mutated)]
+
+
+def cut_at_high_watermark():
+    cut_of = cuts._cut_of
+    return [
+        (cuts, "_cut_of", lambda partition: cut_of(partition)._replace(end_offset=partition.high_watermark))
+    ]
+
+
+def ignore_lapse():
+    end = CommitHold.end
+    return [(CommitHold, "end", lambda self: end(self) or True)]
+
+
+def no_verification():
+    return [(Attempt, "_verify", _nothing), (participant, "_check_coordinators", lambda attempt: None)]
+
+
+def derive_only_the_last_object():
+    return [(point_restore, "first_changed_offset", lambda cut: cut.end_offset - 1)]
+
+
+def no_freeze():
+    return [(PartitionTier, "freeze", lambda *_: None)]
+
+
+def no_pins():
+    return [(Archiver, "set_pins", lambda *_: None)]
+
+
+def new_leader_deletes_at_once():
+    return [(PinKeeper, "_pin_all_objects", lambda *_: None)]
+
+
+def require_all_partitions():
+    return [(writer, "MAX_SETBACKS", math.inf)]
+
+
+def never_withdraw():
+    return [(writer.PointWriter, "_withdraw", _nothing)]
+
+
+def flush_without_a_point():
+    return [(writer.PointWriter, "flush_problem", lambda *_: None)]
+
+
+def keep_new_partitions():
+    class Unknown(dict):
+        def __contains__(self, key):
+            return key[0] not in self.topics or key[1] >= self.topics[key[0]].partitions
+
+    async def mutated(store, cluster_id, point, newest):
+        uncovered = Unknown()
+        uncovered.topics = point.topics
+        return await point_restore.at_point(store, cluster_id, replace(point, uncovered=uncovered), newest)
+
+    return [(target, "at_point", mutated)]
+
+
+def reread_single_partitions():
+    return [(copy, "check_point", _nothing), (target.SourceState, "is_at_point", lambda *_: False)]
+
+
+def fall_back_to_newest():
+    async def mutated(store, cluster_id, point, newest):
+        state = await point_restore.at_point(store, cluster_id, point, newest)
+        return state._replace(topics=list(newest))
+
+    return [(target, "at_point", mutated)]
+
+
+def ignore_expiry():
+    return [(target, "_last_write_ms", lambda topics: 0)]
+
+
+def roll_during_the_hold():
+    cut = cuts.PartitionCuts.cut
+
+    def mutated(self):
+        cut(self)
+        for key, archiver in list(self._frozen.items()):
+            log = archiver.partition.log
+            if log.active.size and not log.roll(0):
+                self._leave_uncovered(key, "no spare file")
+
+    return [(cuts.PartitionCuts, "cut", mutated)]
+
+
+def no_renewal():
+    return [(RestorePoints, "_renew_after_repairs", _nothing)]

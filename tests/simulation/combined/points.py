@@ -1,0 +1,194 @@
+"""Loses the cluster at a random moment without a flush, and compares a restore to its last point with the history."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+from uuid import UUID
+
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import committed
+from tests.harness.in_process import run
+from tests.harness.points.cluster import restore
+from tests.simulation.combined import checks
+from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.combined.history import GroupPartition, History, Outcome, Seen, Transaction
+
+from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
+from strandline_broker.cluster.restore_points import points_of
+from strandline_broker.tiering.points.attempt import Attempt
+from strandline_tiered.keys import PointName
+from strandline_tiered.restore_point import load_newest_point, load_parts
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.checks import Finding
+    from tests.simulation.journal import TopicPartition
+    from tests.simulation.mutant import Patch
+
+INTERVAL = "tiering_restore_point_interval_ms"
+_SUPER_USER = {"type": "simple", "superUsers": ["ANONYMOUS"]}
+
+
+class Promise(NamedTuple):
+    """What a point must contain, noted when its attempt had frozen the partitions.
+
+    The transactions in `committed` were confirmed before `at`. DeleteRecords had asked for `deleted_below`.
+    """
+
+    at: float
+    committed: frozenset[Transaction]
+    deleted_below: Mapping[TopicPartition, int]
+
+
+class RestoredLog(NamedTuple):
+    """The records that a consumer reads in a covered partition, and the partition's cut."""
+
+    records: Sequence[Seen]
+    end_offset: int
+    is_compacted: bool
+
+
+def check_point(
+    history: History, promise: Promise, logs: Mapping[TopicPartition, RestoredLog]
+) -> Iterator[Finding]:
+    """Check that no aborted record is restored, and that every promised or visible transaction is whole."""
+    seen = {record.id for log in logs.values() for record in log.records}
+    visible = {history.writes[write_id].transaction for write_id in seen}
+    for transaction in history.transactions:
+        if transaction in visible and transaction.outcome is Outcome.ABORTED:
+            yield "aborted record at the point", transaction.name
+    for name, log in logs.items():
+        acknowledged = history.acknowledged(name)
+        # Compaction may have removed a record before a restored one, or before a tombstone that it has removed too.
+        last_offsets = {record.key: record.offset for record in log.records}
+        for ack, write in acknowledged:
+            if (
+                write.tombstone
+                and ack.offset < log.end_offset
+                and write.transaction.outcome is not Outcome.ABORTED
+            ):
+                last_offsets[write.key] = max(ack.offset + 1, last_offsets.get(write.key, 0))
+        unplaced = {w.key for w in history.writes.values() if w.tombstone and w.ack is None}
+        for ack, write in acknowledged:
+            is_due = write.transaction in visible or write.transaction in promise.committed
+            if not is_due or write.id in seen or ack.offset < promise.deleted_below.get(name, 0):
+                continue
+            is_cleaned = log.is_compacted and (
+                ack.offset < last_offsets.get(write.key, 0) or write.key in unplaced
+            )
+            if ack.offset >= log.end_offset or not is_cleaned:
+                yield "transaction not whole at the point", f"{name} lacks {write.id!r} at {ack.offset}"
+
+
+class Points(Feature):
+    """Takes restore points every few seconds in most schedules, and at the default interval in the others."""
+
+    counts = ("restore points stored", "restores to a point", "records restored at a point")
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._promises: dict[PointName, Promise] = {}
+        self._bucket: MemoryStore | None = None
+        self._cluster_id = UUID(int=0)
+        self._name_at_recovery: tuple[int, ...] = ()
+
+    @staticmethod
+    def draw(rng: random.Random, draft: Draft) -> None:
+        """Draw the interval, and the moment of the loss."""
+        if rng.random() < 0.8:
+            draft.settings[INTERVAL] = str(rng.choice((2_000, 4_000, 7_000)))
+        draft.add_step(rng, "lose-cluster", {})
+
+    def patches(self) -> list[Patch]:
+        """Note what each attempt promises."""
+        prepare, history, loop = Attempt._prepare, self.world.history, self.world.cluster.loop
+
+        async def observed(attempt: Attempt, interval_ms: int) -> None:
+            await prepare(attempt, interval_ms)
+            confirmed = frozenset(txn for txn in history.transactions if txn.outcome is Outcome.COMMITTED)
+            self._promises[attempt._name] = Promise(
+                loop.time(), confirmed, dict(self.journal.delete_requests)
+            )
+
+        return [(Attempt, "_prepare", observed)]
+
+    def actions(self) -> dict[str, Action]:
+        """See `Feature.actions`."""
+        return {"lose-cluster": self._lose}
+
+    async def _lose(self, _: dict[str, Any]) -> None:
+        """Keep the bucket as it is now. The schedule continues, as if this were another history."""
+        self._bucket = MemoryStore()
+        self._bucket.objects.update(self.world.tiers.ledger.bucket.objects)
+        self._cluster_id = UUID(self.world.cluster._state().cluster_id)
+
+    def store_changed(self, kind: str, old: Any, new: Any) -> None:
+        """Count the points."""
+        if kind == CLUSTER_STATE and old is not None and new is not None:
+            former, current = (points_of(ClusterState.from_object(obj)) for obj in (old, new))
+            self.journal.count("restore points stored", former.name != current.name)
+
+    def faults_ended(self) -> None:
+        """Note the last point of the faults."""
+        self._name_at_recovery = points_of(self.world.cluster._state()).name
+
+    def pending(self) -> Iterator[Finding]:
+        """Wait for a new point that covers every partition."""
+        points = points_of(self.world.cluster._state())
+        if INTERVAL in self.world.schedule.settings and (
+            points.name == self._name_at_recovery or points.uncovered
+        ):
+            yield "no restore point", str(points)
+
+    def check_afterwards(self) -> Iterator[Finding]:
+        """Restore the bucket that was kept."""
+        findings: list[Finding] = []
+        if self._bucket is not None:
+            run(self._restore(self._bucket, findings))
+        yield from findings
+
+    async def _restore(self, bucket: MemoryStore, findings: list[Finding]) -> None:
+        point = await load_newest_point(bucket, self._cluster_id)
+        if point is None:
+            return
+        cuts = (await load_parts(bucket, self._cluster_id, point)).cuts
+        history, topic_ids, offsets = self.world.history, {}, {}
+
+        async def inspect(broker: Any, client: Any) -> None:
+            topic_ids.update({name: topic.topic_id for name, topic in broker.view.topics.items()})
+            for group in sorted({group for group, _ in history.commits}):
+                found = await committed(client, group=group)
+                offsets.update({(group, partition): offset for partition, offset in found.items()})
+
+        arguments = (Path("/point"), bucket, self._cluster_id)
+        restored = await restore(*arguments, inspect=inspect, authorization=_SUPER_USER)
+        if restored.status["phase"] == "Stalled":
+            # The newest topic manifests may be missing or ambiguous, which stalls any restore.
+            if "restore point" in restored.status["message"]:
+                findings.append(("point not restored", restored.status["message"]))
+            return
+        compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
+        logs = {
+            (self.journal.label(name, topic_ids[name].bytes), index): RestoredLog(
+                records, cuts[topic_ids[name], index].end_offset, compacted[name]
+            )
+            for (name, index), records in restored.records.items()
+            if name in compacted and (topic_ids[name], index) in cuts
+        }
+        self.journal.count("restores to a point")
+        self.journal.count("records restored at a point", sum(len(log.records) for log in logs.values()))
+        promise = self._promises[point.name]
+        findings += check_point(history, promise, logs)
+        findings += self._check_offsets(offsets, logs, promise)
+
+    def _check_offsets(
+        self,
+        offsets: Mapping[GroupPartition, int],
+        logs: Mapping[TopicPartition, RestoredLog],
+        promise: Promise,
+    ) -> Iterator[Finding]:
+        # A commit names its topic, so the offsets of a topic that can be recreated are not compared.
+        ends = {name: log.end_offset for name, log in logs.items() if "#" not in name[0]}
+        return checks.check_restored_offsets(self.world.history, offsets, ends, promise.at)
