@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any
@@ -12,6 +13,7 @@ from tests.harness.txn.support import Driver
 
 from strandline_broker.api.handlers.api_versions import features
 from strandline_broker.cluster.model import ANNOTATION_INCARNATION, ANNOTATION_TRANSACTIONS, LEASE
+from strandline_broker.coordinator.commit_hold import CommitHold
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.machine import Effects, Ticket, TxnPartition
@@ -28,6 +30,7 @@ class Coordinator:
     def __init__(self) -> None:
         self.driver = Driver()
         self.is_loading = False
+        self.hold = CommitHold(asyncio.get_running_loop())
 
     add_partitions = TransactionCoordinator.add_partitions
     admit = TransactionCoordinator.admit

@@ -355,11 +355,12 @@ def test_only_the_chunks_of_purged_topics_are_dropped() -> None:
         keys = [f"{UUID(int=9)}/topics/t-{UUID(int=number)}/0/a.seg" for number in (1, 2)]
         for key in keys:
             bucket.memory.objects[key] = bucket.memory.objects[stored.key]
-        for _ in range(2):
+        for uncached in (keys, keys[:1]):
+            bucket.requests.clear()
             for key in keys:
                 await reader.read(stored._replace(key=key), 0, 10)
+            assert {key for key, _, _ in bucket.requests} == set(uncached)
             reader.forget_topics({UUID(int=1)})
-        assert [key for key, _, _ in bucket.requests] == [*keys, keys[0]]
 
     virtually(scenario)
 

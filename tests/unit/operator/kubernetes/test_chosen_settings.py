@@ -47,9 +47,9 @@ def test_invalid_broker_settings_are_omitted_and_reported() -> None:
 
 
 def test_the_operator_decides_about_files_and_listeners() -> None:
-    words = ("_file_", "data_dir", "directory", "listener", "store", "http_")
+    words = ("_file_", "data_dir", "directory", "listener", "_store", "http_")
     for entry in fields(BrokerConfig):
-        if any(word in f"{entry.name}_" for word in words):
+        if any(word in f"_{entry.name}_" for word in words):
             assert entry.name in OPERATOR_SETTINGS, entry.name
     assert {entry.name for entry in fields(BrokerConfig)} >= OPERATOR_SETTINGS
 
