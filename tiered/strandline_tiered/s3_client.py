@@ -92,8 +92,19 @@ _TRANSIENT = {
     "NoSuchUpload",
 }
 _TRANSIENT_STATUS = {408, 409, 425, 429}
-UNKNOWN_HEADER = {"InvalidArgument", "InvalidRequest", "NotImplemented", "400"}
-"""Reasons of `Rejected` that may mean that the server does not support a header."""
+UNKNOWN_HEADER = {
+    "400",
+    "ExcessHeaderValues",
+    "InvalidArgument",
+    "InvalidRequest",
+    "NotImplemented",
+    "SignatureDoesNotMatch",
+}
+"""Reasons of `Rejected` that may mean that the server does not support a header.
+
+Google Cloud Storage is reported to use `ExcessHeaderValues` and `SignatureDoesNotMatch`. Each reason has other causes
+too, so only the success of a request without the header shows that the header was the cause.
+"""
 _STATUS_REASONS = {
     301: "PermanentRedirect",
     401: "AccessDenied",

@@ -62,6 +62,8 @@ MAX_BATCH = 1000
 """S3's limit on the keys in one DeleteObjects request or one page of a listing."""
 SINGLE_DELETES = 8
 """Number of concurrent deletions on a server without batch deletion."""
+_NO_BATCHES = UNKNOWN_HEADER | {"MethodNotAllowed"}
+"""Reasons of `Rejected` that may mean that the server lacks batch deletion, or rejects its checksum header."""
 
 
 class S3Store:
@@ -74,15 +76,17 @@ class S3Store:
         self._uploader = Uploader(config)
         self._conditional_writes = True
         self._batched_deletes = True
+        self._checksum_reads = True
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         check_key(key)
         source = as_source(content)
+        is_conditional = if_absent and self._conditional_writes
         try:
-            await self._put(key, source, if_absent=if_absent and self._conditional_writes)
+            await self._put(key, source, if_absent=is_conditional)
         except Rejected as rejected:
-            if not if_absent or not self._conditional_writes or rejected.reason != "NotImplemented":
+            if not is_conditional or rejected.reason != "NotImplemented":
                 raise
             self._conditional_writes = False
             await self._put(key, source, if_absent=False)
@@ -102,13 +106,16 @@ class S3Store:
             return await self._get(
                 key, start, end, {"Range": f"bytes={start}-{'' if end is None else end - 1}"}
             )
-        if self._uploader.crc_verified is not False:
-            try:
-                return await self._get(key, 0, None, {"ChecksumMode": "ENABLED"})
-            except Rejected as rejected:
-                if rejected.reason not in UNKNOWN_HEADER:
-                    raise
-        return await self._get(key, 0, None, {})
+        if not self._checksum_reads or self._uploader.crc_verified is False:
+            return await self._get(key, 0, None, {})
+        try:
+            return await self._get(key, 0, None, {"ChecksumMode": "ENABLED"})
+        except Rejected as rejected:
+            if rejected.reason not in UNKNOWN_HEADER:
+                raise
+        data = await self._get(key, 0, None, {})
+        self._checksum_reads = self._uploader.crc_verified is True
+        return data
 
     async def _get(self, key: str, start: int, end: int | None, headers: dict[str, str]) -> bytes:
         whole = start == 0 and end is None
@@ -166,10 +173,10 @@ class S3Store:
                     await self._delete_batch(batch)
                     continue
                 except Rejected as rejected:
-                    if rejected.reason not in ("NotImplemented", "MethodNotAllowed"):
+                    if rejected.reason not in _NO_BATCHES:
                         raise
-                    self._batched_deletes = False
             await self._delete_singly(batch)
+            self._batched_deletes = False
 
     async def close(self) -> None:
         """See `ObjectStore.close`."""
@@ -256,10 +263,12 @@ class Uploader:
 
     async def put(self, client: S3Client, key: str, source: Source, *, if_absent: bool) -> None:
         """Store `source` under the full key. Raises the same errors as `ObjectStore.put`."""
+        # A concurrent upload may change `crc_verified` while this one is in flight.
+        is_trial = self.crc_verified is None
         try:
             await self._put(client, key, source, if_absent=if_absent)
         except Rejected as rejected:
-            if self.crc_verified is not None or rejected.reason not in UNKNOWN_HEADER:
+            if not is_trial or rejected.reason not in UNKNOWN_HEADER:
                 raise
             self.crc_verified = False
             try:
