@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.harness import search
 from tests.simulation.batch import Result, run_mutant, run_seed
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
-from tests.simulation.combined.mode import COMBINED_COUNTS
+from tests.simulation.combined.examples import EXAMPLES
+from tests.simulation.combined.mode import FEATURES
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.schedule import DURATION_S, FAULTS_LEAST, OPERATIONS_LEAST
+from tests.simulation.schedule import DURATION_S, FAULTS_LEAST, OPERATIONS_LEAST, Schedule
 from tests.simulation.simulation import run_schedule
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,9 +31,9 @@ SEEDS = {
     "tiering": search.seeds(4, in_slice=1),
     "scaling": search.seeds(6, in_slice=1),
     "transactions": search.seeds(2, in_slice=1),
-    "combined": search.seeds(24, in_slice=4),
+    "combined": search.seeds(24, in_slice=2),
 }
-# For each mode, a number of seeds and the counts that these first seeds must exceed together.
+# For each mode without `EXAMPLES`, a number of seeds and the counts that these first seeds must exceed together.
 EXERCISED = {
     "replication": (2, {"records acked": 200}),
     "tiering": (
@@ -42,16 +45,19 @@ EXERCISED = {
     ),
     "scaling": (6, {"brokers added": 0, "brokers removed": 0}),
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
-    "combined": (4, dict.fromkeys(COMBINED_COUNTS, 0)),
 }
 MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
-MUTANT_NAMES = [
-    *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
-    *search.sample(BUCKET_MUTANTS, in_slice=1),
-    *COMBINED_MUTANTS,
-    *search.sample(SHARE_MUTANTS, in_slice=3),
-    *search.sample(VOLUME_MUTANTS, in_slice=2),
-]
+ALWAYS_RUN = ("hung-disk-keeps-leading", "damaged-segment-uploaded", "lost-object-not-repaired")
+MUTANT_NAMES = sorted(
+    {
+        *ALWAYS_RUN,
+        *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
+        *search.sample(BUCKET_MUTANTS | VOLUME_MUTANTS, in_slice=1),
+        *search.sample(COMBINED_MUTANTS, in_slice=3),
+        *search.sample(SHARE_MUTANTS, in_slice=2),
+    }
+)
+MAX_TIMINGS = 8
 # A mutant that no longer fits the function that it replaces only raises exceptions.
 HARNESS_ERRORS = {"broken off", "broken client", "broken simulator", "logged error", "unhandled error"}
 
@@ -65,6 +71,11 @@ print(json.dumps([result.digest, result.virtual_s, sorted(result.counts.items())
 
 def modes(*, in_slice: str) -> list[str]:
     return list(MODES) if search.FULL else [in_slice]
+
+
+def timings(schedule: Schedule) -> Iterator[Schedule]:
+    """Yield the same steps with several seeds, because every change of the product shifts the races within a run."""
+    return (dataclasses.replace(schedule, seed=schedule.seed + number) for number in range(MAX_TIMINGS))
 
 
 def run_passing(mode: str, number: int) -> Result:
@@ -84,26 +95,40 @@ def test_a_drawn_schedule_breaks_no_rule(mode: str, number: int) -> None:
         assert result.virtual_s >= DURATION_S
 
 
-@pytest.mark.parametrize("mode", modes(in_slice="combined"))
+@pytest.mark.parametrize("mode", search.sample(EXERCISED, in_slice=1))
 def test_a_few_seeds_exercise_every_feature_of_their_mode(mode: str) -> None:
     seed_count, minimums = EXERCISED[mode]
     counts = sum((run_passing(mode, number).counts for number in range(seed_count)), Counter())
     assert {name: counts[name] for name, minimum in minimums.items() if counts[name] <= minimum} == {}
 
 
-@pytest.mark.parametrize("name", MUTANT_NAMES)
-def test_every_broken_rule_is_noticed(name: str) -> None:
-    result = run_mutant(name)
-    assert not result.ok, f"no check noticed that {MUTANTS[name].text}"
-    assert set(result.rules) - HARNESS_ERRORS, result.violations
-    if name in MUTANTS_WITH_A_RULE:
-        assert MUTANTS_WITH_A_RULE[name].rule in result.rules, result.violations
+def test_every_combined_feature_has_an_example() -> None:
+    assert {feature for example in EXAMPLES.values() for feature in example.features} == set(FEATURES)
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_an_example_exercises_its_features(name: str) -> None:
+    features, schedule = EXAMPLES[name]
+    unseen = {count for feature in features for count in feature.counts}
+    for timing in timings(schedule):
+        verdict = run_schedule(timing)
+        assert verdict.ok, (timing.seed, verdict.violations)
+        unseen = {count for count in unseen if not verdict.counts[count]}
+        if not unseen:
+            return
+    pytest.fail(f"these counts stay zero: {sorted(unseen)}")
 
 
 @pytest.mark.parametrize("name", MUTANT_NAMES)
-def test_the_schedule_of_a_mutant_passes_without_the_mutant(name: str) -> None:
-    verdict = run_schedule(MUTANTS[name].schedule)
-    assert verdict.ok, verdict.violations
+def test_a_schedule_fails_with_its_mutant_and_passes_without_it(name: str) -> None:
+    for schedule in timings(MUTANTS[name].schedule):
+        result = run_mutant(name, schedule)
+        rules = set(result.rules) - HARNESS_ERRORS
+        if MUTANTS_WITH_A_RULE[name].rule in rules if name in MUTANTS_WITH_A_RULE else rules:
+            verdict = run_schedule(schedule)
+            assert verdict.ok, (schedule.seed, verdict.violations)
+            return
+    pytest.fail(f"the expected check did not notice that {MUTANTS[name].text}: {result.violations}")
 
 
 @pytest.mark.parametrize("mode", modes(in_slice="combined"))

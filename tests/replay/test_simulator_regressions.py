@@ -5,9 +5,13 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined, fixed_schedule
 from tests.simulation.combined.mutants import delete_topic
+from tests.simulation.combined.points import Points
+from tests.simulation.combined.status import Status
 from tests.simulation.combined.tiering import QUIET_TOPIC
+from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import step
 from tests.simulation.schedule import Schedule, Step, draw, topics
 from tests.simulation.simulation import run_schedule
@@ -19,12 +23,12 @@ def check(*steps: Step, **details: Any) -> None:
     assert verdict.ok, verdict.violations
 
 
-def without_share_groups(number: int) -> Schedule:
+def original_schedule(number: int) -> Schedule:
     """Return a combined schedule without the steps that were added after its seed had found a fault."""
     later = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset", "create-unclean-topic"}
     later |= {"elect-unclean", "enable-authorization", "deny-workers", "add-tenants"}
     later |= {"share-tenant-topic", "claim-access"}
-    schedule = draw_combined(COMBINED_SEEDS + number)
+    schedule = draw_combined(COMBINED_SEEDS + number, without=(BucketDamage, Points, Status, Volumes))
     return dataclasses.replace(schedule, steps=tuple(one for one in schedule.steps if one.kind not in later))
 
 
@@ -87,23 +91,23 @@ def test_compaction_transactions_tiering_moves_and_undelete_work_together() -> N
 
 def test_a_power_loss_right_after_sealing_a_segment_keeps_its_aborted_transactions() -> None:
     """The producer snapshot survived and the index of aborted transactions did not, so aborted records became visible."""
-    verdict = run_schedule(without_share_groups(174))
+    verdict = run_schedule(original_schedule(174))
     assert verdict.ok, verdict.violations
 
 
 def test_a_replica_that_copied_a_compacted_log_knows_every_leader_epoch() -> None:
     """Compaction had removed all batches of an epoch. As the leader, the copy made a follower cut committed records."""
-    verdict = run_schedule(without_share_groups(200))
+    verdict = run_schedule(original_schedule(200))
     assert verdict.ok, verdict.violations
 
 
 def test_the_upload_deadline_allows_for_a_retry_after_that_outlasts_the_faults() -> None:
     """The check reported a late upload while the leader was waiting as the bucket had requested."""
-    verdict = run_schedule(without_share_groups(779))
+    verdict = run_schedule(original_schedule(779))
     assert verdict.ok, verdict.violations
 
 
 def test_a_trap_does_not_spring_after_the_faults_have_ended() -> None:
     """A delayed bucket request sprang its trap after `heal`, so the simulator paused a broker permanently."""
-    verdict = run_schedule(without_share_groups(571))
+    verdict = run_schedule(original_schedule(571))
     assert verdict.ok, verdict.violations

@@ -86,11 +86,10 @@ def _result(schedule: Schedule, mutant: str, *, halt: bool) -> Result:
     )
 
 
-def run_mutant(name: str) -> Result:
-    """Run a mutant with the faults that expose it."""
-    mutant = MUTANTS[name]
-    with mutant.applied():
-        return _result(mutant.schedule, name, halt=True)
+def run_mutant(name: str, schedule: Schedule) -> Result:
+    """Run a schedule with a mutant, until the first violation."""
+    with MUTANTS[name].applied():
+        return _result(schedule, name, halt=True)
 
 
 def run_many(tasks: Iterable[tuple[int, str]], *, jobs: int) -> Iterator[Result]:

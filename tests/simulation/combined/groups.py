@@ -31,6 +31,10 @@ _OFFSETS_PER_S = 2
 """Committed offsets grow at this rate, so they stay below the end of busy logs and pass the end of quiet ones."""
 _SESSION_MS = 6_000
 _REBALANCE_MS = 5_000
+GROUP_SETTINGS = {
+    "group_consumer_session_timeout_ms": str(_SESSION_MS),
+    "group_consumer_heartbeat_interval_ms": "1000",
+}
 _FENCED = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
 _OUTDATED = (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
 _UNAVAILABLE = (
@@ -69,15 +73,15 @@ class Member:
         self._id, self._epoch = "", 0
         self._reported: list[dict[str, Any]] = []
 
-    async def run(self) -> None:
-        """Take part in the group until the run ends."""
+    async def run(self, *, stays_classic: bool | None = None) -> None:
+        """Take part in the group until the run ends. With `stays_classic`, keep one protocol and never leave."""
         client, rng = self.client, self.client.rng
         while True:
-            self._is_classic = rng.random() < 0.4
+            self._is_classic = rng.random() < 0.4 if stays_classic is None else stays_classic
             self._forget()
             self._id = "" if self._is_classic else f"{client.name}-{rng.getrandbits(32):x}"
             leave_at = client.loop.time() + rng.uniform(5, 25)
-            while client.stopping or client.loop.time() < leave_at:
+            while client.stopping or stays_classic is not None or client.loop.time() < leave_at:
                 await self._attempt(self._poll())
                 await asyncio.sleep(rng.uniform(0.6, 1.4))
             self.owned = {}
@@ -264,10 +268,7 @@ class Groups(Feature):
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
         """Start the members early, and pause some for about their session timeout."""
-        draft.settings |= {
-            "group_consumer_session_timeout_ms": str(_SESSION_MS),
-            "group_consumer_heartbeat_interval_ms": "1000",
-        }
+        draft.settings |= GROUP_SETTINGS
         draft.steps.append(Step(1.0, "start-members", {}))
         for _ in range(rng.randint(0, 2)):
             details = {"member": rng.randrange(_MEMBERS), "lasts": round(rng.uniform(3, 10), 3)}
@@ -291,11 +292,15 @@ class Groups(Feature):
         """See `Feature.actions`."""
         return {"start-members": self._start_members, "pause-member": self._pause_member}
 
-    async def _start_members(self, _: dict[str, Any]) -> None:
+    async def _start_members(self, details: dict[str, Any]) -> None:
+        """With `upgrade_after`, one classic member is alone for that many seconds, and the others use the new protocol."""
+        upgrade_after_s = details.get("upgrade_after")
         for number in range(_MEMBERS):
             member = Member(self.world.new_client(f"member-{number}", 0), self.world, self._commits)
             self._members.append(member)
-            member.client.process.spawn(member.run())
+            member.client.process.spawn(member.run(stays_classic=number == 0 if upgrade_after_s else None))
+            if upgrade_after_s and number == 0:
+                await asyncio.sleep(upgrade_after_s)
 
     async def _pause_member(self, details: dict[str, Any]) -> None:
         if self._members:  # a shrunk schedule may lack the step that starts them

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
 from tests.simulation.combined.access import Access
@@ -69,11 +69,12 @@ FIXED_TOPICS = (
 _MAX_INSPECTIONS = 10
 
 
-def draw_combined(seed: int) -> Schedule:
-    """Return the schedule of a seed, COMBINED_SEEDS or higher."""
+def draw_combined(seed: int, *, without: Collection[type[Feature]] = ()) -> Schedule:
+    """Return the schedule of a seed, COMBINED_SEEDS or higher. The features in `without` draw nothing."""
     draft = Draft()
     for feature in FEATURES:
-        feature.draw(random.Random(f"{feature.__name__} {seed}"), draft)
+        if feature not in without:
+            feature.draw(random.Random(f"{feature.__name__} {seed}"), draft)
     rng = random.Random(f"combined {seed}")
     for _ in range(rng.randint(2, 5)):
         step = draw_step(rng, FAULTS)
@@ -98,14 +99,18 @@ def draw_combined(seed: int) -> Schedule:
 
 
 def fixed_schedule(
-    *steps: Step, topics: tuple[TopicPlan, ...] = FIXED_TOPICS, deadline_ms: int = 2_000, seed: int = 0
+    *steps: Step,
+    topics: tuple[TopicPlan, ...] = FIXED_TOPICS,
+    deadline_ms: int = 2_000,
+    seed: int = 0,
+    settings: dict[str, str] | None = None,
 ) -> Schedule:
     """Return a short combined schedule with only these steps, for a mutant or a regression test."""
     return Schedule(
         seed,
         topics,
         steps,
-        settings=CLEANER_SETTINGS | SHARE_SETTINGS | tiering_settings(deadline_ms),
+        settings=CLEANER_SETTINGS | SHARE_SETTINGS | tiering_settings(deadline_ms) | (settings or {}),
         constants={"OFFLINE_TIMEOUT_S": 0.0},
         duration_s=steps[-1].at + 4,
         tiering=True,

@@ -34,7 +34,7 @@ class CombinedMutant(Mutant):
     topics: tuple[TopicPlan, ...]
     deadline_ms: int = 2_000
     seed: int = 0
-    """Draws the clients' keys and timing. A change of the product's timing can require another seed."""
+    """Draws the clients' keys and timing. A search for the mutant starts with this seed."""
 
     @property
     def schedule(self) -> Schedule:

@@ -6,6 +6,7 @@ lost at that moment.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Iterator
 from dataclasses import replace
@@ -45,6 +46,9 @@ if TYPE_CHECKING:
     from strandline_broker.server.broker import Broker
     from strandline_tiered.manifest import Entry
     from strandline_tiered.restore_plan import OffsetsPlan
+
+_INITIALIZATION_S = 2.0
+"""The time in which a restored share group must initialize the partitions that its snapshot lacks."""
 
 
 class Restore(Feature):
@@ -224,6 +228,7 @@ class Restore(Feature):
             await until(
                 lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots())
             )
+            await asyncio.sleep(_INITIALIZATION_S)
             offsets = await start_offsets(client, group)
             restored |= {(group, logs[name]): offset for name, offset in offsets.items()}
         at_flush = self.world.history.share_offsets.get(self._flushed_before, {})

@@ -218,16 +218,19 @@ def check_restored_start_offsets(
 ) -> Iterator[Finding]:
     """A restored start offset must be that of the snapshot, clamped to `ends`, and at least that of the last flush.
 
-    After a flush of the idle cluster, it is therefore exactly the final one.
+    After a flush of the idle cluster, it is therefore exactly the final one. A partition that the snapshot lacks starts
+    at 0 if the snapshot has another partition of its topic, because it then counts as added.
     """
-    for key in sorted(restored.keys() | snapshot.keys() | flushed.keys()):
+    added = {(group, log): 0 for group, (topic, _) in snapshot for log in ends if log[0] == topic}
+    expected = added | dict(snapshot)
+    for key in sorted(restored.keys() | expected.keys() | flushed.keys()):
         if (end := ends.get(key[1])) is None:
             continue
         offset, text = (
             restored.get(key, -1),
             f"share group {key[0]} starts at {restored.get(key)} in {key[1]}",
         )
-        if offset != min(snapshot.get(key, -1), end):
+        if offset != min(expected.get(key, -1), end):
             yield (
                 "wrong restored offset",
                 f"{text}; the snapshot has {snapshot.get(key)}, and the log ends at {end}",

@@ -155,6 +155,16 @@ def test_a_restored_start_offset_comes_from_the_snapshot(restored, snapshot, flu
     assert rules(check_restored_start_offsets(*offsets, {LOG: 10})) == expected
 
 
+@pytest.mark.parametrize(
+    ("restored", "expected"), [(0, []), (-1, ["wrong restored offset"]), (4, ["wrong restored offset"])]
+)
+def test_a_partition_that_a_restored_topic_lacks_starts_at_zero(restored, expected):
+    snapshot, added = {("g", LOG): 7}, ("t", 1)
+    ends = {LOG: 10, added: 4, ("unused", 0): 3}
+    found = check_restored_start_offsets(snapshot | {("g", added): restored}, snapshot, {}, ends)
+    assert rules(found) == expected
+
+
 def test_a_returning_leader_diverges_below_its_log_end():
     assert divergence([(0, 0), (1, 14)], [(0, 0), (2, 23)]) == 14
     assert divergence([(0, 0)], [(0, 0), (1, 23)]) == 23

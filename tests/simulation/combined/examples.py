@@ -1,0 +1,90 @@
+"""Schedules whose steps exercise every feature of the combined mode on purpose.
+
+Which drawn seed exercises a rare case changes with the product's timing. These schedules show that the steps and probes
+still work, without depending on a seed.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import NamedTuple
+
+from tests.simulation.combined.access import Access
+from tests.simulation.combined.bucket_damage import KEPT, KEPT_TOPIC, BucketDamage
+from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.deletion import Deletion
+from tests.simulation.combined.feature import Feature
+from tests.simulation.combined.flush import Flush
+from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
+from tests.simulation.combined.mode import fixed_schedule
+from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.mutants import delete_topic
+from tests.simulation.combined.points import INTERVAL, Points
+from tests.simulation.combined.policies import Policies
+from tests.simulation.combined.records import Records
+from tests.simulation.combined.restore import Restore
+from tests.simulation.combined.share_mutants import start_workers
+from tests.simulation.combined.shares import GROUP, Shares
+from tests.simulation.combined.status import Status
+from tests.simulation.combined.tenants import Tenants
+from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering
+from tests.simulation.combined.unclean import Unclean
+from tests.simulation.combined.volumes import SCRUB_SETTINGS, Volumes
+from tests.simulation.mutant import step
+from tests.simulation.schedule import BROKERS, Schedule, TopicPlan
+
+
+class Example(NamedTuple):
+    """A schedule that must raise all counts of `features` above zero."""
+
+    features: tuple[type[Feature], ...]
+    schedule: Schedule
+
+
+_LOGS = fixed_schedule(
+    step(2.0, "stop", node=1, down=7.0),
+    delete_topic(3.0, "undelete", hidden=1.5, stall=1.0),
+    delete_topic(8.0, "recreate", hidden=0.3, stall=1.0, grace="1s"),
+    step(11.0, "scale", brokers=BROKERS + 1),
+    step(12.5, "move", topic=TIERED, brokers=[3, 0, 2], count=3),
+    step(13.0, "delete-oldest", topic=TIERED, share=0.5),
+    step(14.0, "change-policy", policy="compact,delete", lasts=1.0, share=0),
+    step(16.0, "scale", brokers=BROKERS),
+)
+_GROUPS = fixed_schedule(
+    step(0.5, "create-unclean-topic"),
+    step(1.0, "start-members", upgrade_after=6.0),
+    step(1.1, "enable-authorization"),
+    step(1.2, "add-tenants"),
+    start_workers(flush_at_end=True),
+    step(2.0, "set-acls", users=[0, 1]),
+    step(2.5, "share-tenant-topic", shared=True),
+    step(3.0, "deny-workers", type="Group", name=GROUP, lasts=2.0),
+    step(4.0, "set-acls", users=[1]),
+    step(5.0, "pause-worker", worker=1, lasts=4.0, wait=2.0),
+    step(6.0, "elect-unclean", alone=9.0, down=1.0),
+    step(11.0, "flush"),
+    step(16.0, "lose-cluster"),
+    step(17.0, "reset-share-offset", topic=COMPACTED, share=0.8),
+    topics=(TopicPlan(COMPACTED, 1, compacted_config()), QUIET_TOPIC),
+    settings=GROUP_SETTINGS | {INTERVAL: "2000"},
+)
+_DAMAGE = fixed_schedule(
+    step(1.0, "long-outage", how="disks-full"),
+    step(2.0, "corrupt-upload", request="put segment"),
+    step(4.0, "flip-batches", topic=KEPT, seed=1, replicas=2, then=""),
+    step(5.0, "damage-object", object="segment", vanishes=True),
+    step(6.0, "flip-file", topic=KEPT, seed=1, kind="leader-epoch-checkpoint", then=""),
+    step(8.0, "hang-disk", node=0, lasts=12.0),
+    topics=(KEPT_TOPIC,),
+    settings=SCRUB_SETTINGS,
+)
+
+EXAMPLES = {
+    "logs": Example(
+        (Compaction, Tiering, Deletion, Moves, Policies, Records),
+        dataclasses.replace(_LOGS, machines=BROKERS + 1),
+    ),
+    "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
+}
