@@ -36,9 +36,11 @@ from strandline_broker.log.checkpoints import (
     encode_epochs,
     read_epochs,
 )
+from strandline_broker.log.checksums import has_checksum
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.damage import DamagedRange, Expected, flipped_batch, scan_segment
+from strandline_broker.log.epoch_check import is_contradicted
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.log.files import ClosedFile
 from strandline_broker.log.names import (
@@ -501,6 +503,7 @@ class _Loader:
             # The file has the epochs of all synced records, and the epoch in a batch has no checksum.
             known_end = self.report.recovery_point if epochs else 0
             changes = [change for change in self.epoch_changes if change[1] >= known_end]
+            is_checked = has_checksum(self.disk.read_bytes(path))
         except (FileNotFoundError, CorruptCheckpoint) as error:
             # The first sync of a log creates this file, so it may legitimately be missing before then.
             if (
@@ -509,11 +512,17 @@ class _Loader:
             ):
                 logger.warning("%s: rebuilding the leader epochs: %s", self.directory, error)
             epochs = LeaderEpochs()
-            changes = self._scan_epochs()
+            changes, is_checked = self._scan_epochs(), True
         epochs.truncate_from_end(end_offset)
-        for epoch, offset in changes:
-            if epoch > epochs.latest_epoch:
+        _add_epochs(epochs, changes)
+        if not is_checked and is_contradicted(epochs, self.segments, self.start_offset):
+            logger.warning("%s: rebuilding the leader epochs, which contradict the batches", self.directory)
+            changes = self._scan_epochs()
+            # The epochs of offloaded records stay, as far as they precede those on the volume.
+            epochs.truncate_from_end(self.segments[0].base_offset)
+            for epoch, offset in changes[:1]:
                 epochs.assign(epoch, offset)
+            _add_epochs(epochs, changes)
         epochs.truncate_from_start(start_offset)
         return epochs
 
@@ -543,6 +552,12 @@ class _Loader:
         self.disk.sync_dir(self.directory.rpartition("/")[0])
         self.names_changed = False
         self.synced = True
+
+
+def _add_epochs(epochs: LeaderEpochs, changes: list[tuple[int, int]]) -> None:
+    for epoch, offset in changes:
+        if epoch > epochs.latest_epoch:
+            epochs.assign(epoch, offset)
 
 
 def _is_whole_batch(file: File, damaged: DamagedRange) -> bool:

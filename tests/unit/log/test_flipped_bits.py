@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
-from tests.harness.log.support import NOW_MS, make_batch
+from tests.harness.log.support import NOW_MS, append, make_batch
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
@@ -53,3 +53,40 @@ def test_a_wrong_time_index_does_not_make_retention_delete_a_segment():
     index.flip(2)  # 35 years earlier
     log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
     assert obsolete_segments(log, NOW_MS + 500, END) == 0
+
+
+EPOCHS = [(1, 0), (3, 12), (6, 24)]
+
+
+def with_old_epoch_file():
+    """Return a closed log of 36 records whose `leader-epoch-checkpoint` has no checksum, and that file."""
+    disk = SimDisk()
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
+    for epoch, _ in EPOCHS:
+        append(log, *(make_batch(1) for _ in range(12)), epoch=epoch)
+        log.roll(NOW_MS)
+    log.sync()
+    log.close()
+    disk.write_atomic("t-0/leader-epoch-checkpoint", b"0\n3\n1 0\n3 12\n6 24\n")
+    return disk, dict(disk.files())["t-0/leader-epoch-checkpoint"]
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_the_batches_correct_an_epoch_file_without_a_checksum(clean):
+    for position in range(len(with_old_epoch_file()[1].data)):
+        for mask in (1, 2, 4, 8):
+            disk, file = with_old_epoch_file()
+            file.flip(position, mask)
+            log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=clean, recovery_point=36)
+            # A boundary that has moved by one batch cannot be told from damage to that batch.
+            wrong = [offset for offset in range(36) if log.epochs.epoch_of(offset) != EPOCHS[offset // 12][0]]
+            assert wrong in ([], [0], [11], [12], [23], [24]), (position, mask)
+
+
+@pytest.mark.parametrize("number", [0, 11])
+@pytest.mark.parametrize("mask", [1, 8])
+def test_one_damaged_batch_does_not_overrule_an_epoch_file_without_a_checksum(number, mask):
+    disk, _ = with_old_epoch_file()
+    dict(disk.files())[f"t-0/{12:020d}.log"].flip(number * len(make_batch(1)) + MAGIC_OFFSET - 1, mask)
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True, recovery_point=36)
+    assert log.epochs.entries == EPOCHS
