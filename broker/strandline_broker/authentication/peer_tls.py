@@ -25,6 +25,7 @@ import ctypes
 import logging
 import os
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -158,10 +159,10 @@ def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
     try:
         with path.open("rb") as file:
             pem = file.read(_MAX_FILE_BYTES)
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(path)
+        _try_handshake(path, _text_of(pem))
     except FileNotFoundError:
         pass
-    except ssl.SSLError as error:
+    except (ssl.SSLError, ValueError) as error:
         logger.warning("%s cannot be used, this broker gets a new key for other brokers: %s", path, error)
     except OSError as error:
         raise OSError(f"{path} cannot be read: {error.strerror}") from error
@@ -180,6 +181,26 @@ def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
     except OSError as error:
         raise OSError(f"{path} cannot be written: {error.strerror}") from error
     return pem
+
+
+def _try_handshake(path: Path, certificate: str) -> None:
+    """Authenticate with a key file as a broker does to its peers. Raises ssl.SSLError.
+
+    The file has no checksum, and a damaged key or validity date may still load.
+    """
+    client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    server.verify_mode = ssl.CERT_REQUIRED
+    server.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+    server.load_verify_locations(cadata=base64.b64decode(certificate))
+    for context in (client, server):
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.load_cert_chain(path)
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
+    for end in ends * 2:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
 
 
 def make_key(name: str) -> bytes:

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import serialization
 from tests.harness.net import idle_clock
 from tests.harness.peers.support import EXECUTOR, TOKEN, Handler
 
@@ -91,6 +92,17 @@ def test_a_volume_keeps_its_key(tmp_path: Path, caplog: pytest.LogCaptureFixture
     assert [entry.name for entry in tmp_path.iterdir()] == [KEY_FILE]
     with pytest.raises(OSError, match=r"none/inter-broker\.pem cannot be written: No such file"):
         load_or_create_key(str(tmp_path / "none"), 1)
+
+
+def test_a_key_file_with_a_flipped_bit_is_replaced_if_peers_would_reject_it(tmp_path: Path) -> None:
+    key, _, _ = KEYS[0].partition(ssl.PEM_HEADER.encode())
+    der = x509.load_pem_x509_certificate(KEYS[0]).public_bytes(serialization.Encoding.DER)
+    expired = key + ssl.DER_cert_to_PEM_cert(der.replace(b"99991231", b"19991231")).encode()
+    not_ascii = KEYS[0][:-1] + b"\x8a"
+    other_secret = KEYS[0][:90] + (b"C" if KEYS[0][90:91] == b"B" else b"B") + KEYS[0][91:]
+    for damaged in (expired, not_ascii, other_secret):
+        (tmp_path / KEY_FILE).write_bytes(damaged)
+        assert load_or_create_key(str(tmp_path), 0) != damaged
 
 
 def test_peer_certificates_never_expire() -> None:
