@@ -13,6 +13,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 from uuid import uuid4
@@ -37,8 +38,10 @@ _MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
 _CONTINUATION = "\\"
 """Suffix of a directory that holds the first piece of a split component. Keys cannot contain this character."""
-_MAX_SYNCED_DIRECTORIES = 10_000
+_MAX_SYNCED_DIRECTORIES = 1000
 """Maximum number of directories remembered as synced."""
+_NAME_ATTEMPTS = 20
+"""How often a write creates its directory, because a concurrent deletion removes directories that are empty."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -99,7 +102,6 @@ class DirectoryStore:
         path = self._path(key)
         incoming = self._root / _TEMPORARY
         incoming.mkdir(parents=True, exist_ok=True)
-        path.parent.mkdir(parents=True, exist_ok=True)
         handle, temporary = tempfile.mkstemp(dir=incoming)
         try:
             with os.fdopen(handle, "wb") as file:
@@ -111,14 +113,10 @@ class DirectoryStore:
                         os.fsync(file.fileno())
                 file.flush()
                 os.fsync(file.fileno())
-            if if_absent:
-                try:
-                    os.link(temporary, path)
-                except FileExistsError:
-                    raise ObjectExists(key) from None
-            else:
-                Path(temporary).replace(path)
-            self._sync_names(path.parent)
+            try:
+                self._name(Path(temporary), path, os.link if if_absent else os.replace)
+            except FileExistsError:
+                raise ObjectExists(key) from None
         finally:
             with contextlib.suppress(FileNotFoundError):
                 Path(temporary).unlink()
@@ -128,7 +126,6 @@ class DirectoryStore:
             raise NoSuchObject(self._key(source))
         incoming = self._root / _TEMPORARY
         incoming.mkdir(parents=True, exist_ok=True)
-        path.parent.mkdir(parents=True, exist_ok=True)
         temporary = incoming / f"copy-{uuid4()}"
         try:
             try:
@@ -139,11 +136,25 @@ class DirectoryStore:
                 shutil.copyfile(source, temporary)
                 with temporary.open("rb") as file:
                     os.fsync(file.fileno())
-            temporary.replace(path)
-            self._sync_names(path.parent)
+            self._name(temporary, path, os.replace)
         finally:
             # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
             temporary.unlink(missing_ok=True)
+
+    def _name(self, temporary: Path, path: Path, move: Callable[[Path, Path], None]) -> None:
+        """Give a complete file its durable name."""
+        for _ in range(_NAME_ATTEMPTS):
+            try:
+                move(temporary, path)
+            except FileNotFoundError:
+                for folder in takewhile(lambda parent: not parent.exists(), path.parents):
+                    self._durable.pop(folder, None)  # a new directory may reuse the inode of a removed one
+                with contextlib.suppress(FileNotFoundError, FileExistsError):
+                    path.parent.mkdir(parents=True)
+            else:
+                self._sync_names(path.parent)
+                return
+        raise FileNotFoundError(f"cannot create {path}")
 
     def _sync_names(self, directory: Path) -> None:
         """Sync the directory of a new file, and its ancestors, which may also be new."""
@@ -211,6 +222,10 @@ class DirectoryStore:
         for key in keys:
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                 self._path(key).unlink()
+        for folder in {self._path(key).parent for key in keys}:
+            with contextlib.suppress(OSError):  # the first directory that is not empty ends the loop
+                for empty in takewhile(lambda parent: parent != self._root, (folder, *folder.parents)):
+                    empty.rmdir()
 
 
 def _raise_unless_missing(error: OSError) -> None:

@@ -31,6 +31,20 @@ class TestDirectoryStore(StoreContract):
 
         run(scenario())
 
+    def test_deletions_leave_no_empty_directory_and_do_not_disturb_writes(self, tmp_path: Path) -> None:
+        async def write_and_delete(key: str) -> None:
+            for _ in range(20):
+                await store.put(key, [b"x"])
+                await store.delete([key])
+
+        async def scenario() -> None:
+            await store.put("topic/kept", [b"x"])
+            await asyncio.gather(write_and_delete("topic/0/pages/a"), write_and_delete("topic/0/pages/b"))
+
+        store = DirectoryStore(tmp_path)
+        run(scenario())
+        assert sorted(path.name for path in tmp_path.rglob("*")) == [".incoming", "kept", "topic"]
+
     def test_two_instances_share_one_directory(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             await DirectoryStore(tmp_path).put("a/b", [b"x"])
