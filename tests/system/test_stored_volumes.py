@@ -1,4 +1,4 @@
-"""The volumes of earlier versions pass the scrub unchanged in content, although their small files have no checksum."""
+"""The volumes of every format pass the scrub unchanged in content, also if their small files have no checksum."""
 
 import asyncio
 import tarfile
@@ -15,7 +15,7 @@ from strandline_broker.log.verify import verify_range
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.local_disk import LocalDisk
 
-ARCHIVES = sorted(Path(__file__).with_name("data").glob("format-[125].tar.*"))
+ARCHIVES = sorted(Path(__file__).with_name("data").glob("format-[1256].tar.*"))
 TEXT_FILES = ("partition.metadata", "tier-log-start", "log-start-offset", "leader-epoch-checkpoint")
 
 
@@ -41,7 +41,7 @@ async def scrub(logs):
 
 
 def test_every_format_has_an_archive():
-    assert len(ARCHIVES) == 3
+    assert len(ARCHIVES) == 4
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)

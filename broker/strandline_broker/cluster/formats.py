@@ -12,7 +12,7 @@ FORMAT_2: Final = 2
 FORMAT_5: Final = 5
 """Hidden partitions, compaction offsets, the flush, compacted topics in the bucket, tenants, consumer and share groups."""
 FORMAT_6: Final = 6
-"""The newest format."""
+"""Restore points, blocked flushes in the cluster record, and three more configs of share groups."""
 
 FORMAT_VERSION: Final = FORMAT_6
 """The version that this broker announces."""
