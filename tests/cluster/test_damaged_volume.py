@@ -366,3 +366,32 @@ def test_a_damaged_batch_of_a_compacted_log_is_repaired_before_it_is_cleaned(tmp
             assert not leader.cleaning.cleaner.uncleanable
 
     run(scenario())
+
+
+# -- logs of earlier versions ------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("policy", ["compact", "delete"])
+def test_gaps_that_an_earlier_version_copied_without_a_history_are_not_damage(tmp_path, policy):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3, config={"cleanup.policy": policy})
+            leader = await three.in_sync(3)
+            epoch, (_, second, third) = states(three)[0].leader_epoch, states(three)[0].replicas
+            await three.stop(third)
+            for broker_id in (leader.config.broker_id, second):
+                log = three.partition(broker_id).log
+                for offset in (1, 2, 4, 9):
+                    records = [Record(offset, 1_700_000_000_000, b"%d" % offset, b"kept", ())]
+                    log.append_follower(
+                        memoryview(build_batch(records, base_offset=offset, leader_epoch=epoch))
+                    )
+                log.sync_soon()
+            await three.start(third)
+            await three.in_sync(3)
+            await until(lambda: set(three.log_ends().values()) == {10})
+            await scrub(three)
+            assert not any(broker.problems.incidents for broker in three.brokers.values())
+            assert {three.partition(n).log.compaction.offsets.compacted_below for n in three.brokers} == {9}
+
+    run(scenario())

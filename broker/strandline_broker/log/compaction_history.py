@@ -87,13 +87,14 @@ class CompactionHistory:
         self.offsets = self.offsets._replace(removals=self.offsets.removals + 1)
 
     def cover_untracked_cleaning(self, cleaned_offset: int) -> None:
-        """Assume that anything below the cleaner's checkpoint may be missing, because an earlier version wrote it."""
-        self.offsets = self._raised(cleaned_offset, cleaned_offset)
-        self.note_mapped(cleaned_offset)
-        try:
-            self._store(self.offsets, self.source)
-        except OSError as error:
-            logger.warning("%s cannot be written; the next start will retry: %s", self._path, error)
+        """Assume that anything below an offset may be missing, because an earlier version cleaned or copied it. Blocks."""
+        with self._lock:
+            self.offsets = self._raised(cleaned_offset, cleaned_offset)
+            self.note_mapped(cleaned_offset)
+            try:
+                self._store(self.offsets, self.source)
+            except OSError as error:
+                logger.warning("%s cannot be written; the next start will retry: %s", self._path, error)
 
     def must_learn(self, leader: CompactionOffsets, leader_epoch: int, log_end: int) -> bool:
         """Return whether `learn` must record the leader's offsets before its records are appended at `log_end`."""

@@ -83,7 +83,10 @@ def scan_segment(
                     if (
                         base_offset < next_offset
                         or following > end_offset
-                        or not expected.allows_gap(next_offset, header)
+                        or not (
+                            expected.allows_gap(next_offset, header)
+                            or _is_confirmed(file, position, end, header, end_offset)
+                        )
                     ):
                         raise CorruptBatch(
                             file.path, position, f"offset {base_offset} where {next_offset} was expected"
@@ -111,6 +114,18 @@ def scan_segment(
 def _header_at(file: File, position: int, end: int) -> BatchHeader | None:
     data = file.pread(HEADER_SIZE, position) if position + HEADER_SIZE <= end else b""
     return read_header(data) if len(data) == HEADER_SIZE else None
+
+
+def _is_confirmed(file: File, position: int, end: int, header: BatchHeader, end_offset: int) -> bool:
+    """Return whether what follows a batch confirms its offset, so that the gap before it is real.
+
+    Earlier versions copied compacted logs without recording that they have gaps. In a log without gaps, a batch whose
+    offset is too high overlaps the next one.
+    """
+    following = _header_at(file, position + header.size, end)
+    if following is None:
+        return header.next_offset == end_offset
+    return following.magic == MAGIC and header.next_offset <= following.base_offset < end_offset
 
 
 def _overlaps_next(file: File, position: int, end: int, header: BatchHeader, lowest_offset: int) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import DecodeError, KafkaError
@@ -120,6 +121,9 @@ async def check_segment(
         log.watcher.damage_changed(log)
     if check.damage:
         return check.damage[-1].end_offset <= log.start_offset
+    if check.last_gap_end > max(log.compaction.offsets.compacted_below, log.start_offset):
+        # Followers reject a gap until the leader's history explains it.
+        log.changes.add(partial(log.compaction.cover_untracked_cleaning, check.last_gap_end), background=True)
     return _repair_indexes(log, segment, check, may_rebuild_aborted=seen.is_complete)
 
 
@@ -170,6 +174,7 @@ class SegmentCheck:
         self._aborted_by_marker = {entry.last_offset: entry for entry in self.indexed_aborted}
         # The results. The entries are those of rebuilt indexes, with offsets relative to the base offset.
         self.damage: list[DamagedRange] = []
+        self.last_gap_end = 0
         self.has_valid_indexes = True
         self.offset_entries: list[IndexEntry] = []
         self.time_entries: list[IndexEntry] = []
@@ -184,6 +189,8 @@ class SegmentCheck:
                 self._note_damage(found)
                 continue
             position, header = found
+            if header.base_offset > self._next_offset:
+                self.last_gap_end = header.base_offset
             relative = header.base_offset + header.last_offset_delta - base_offset
             self._next_offset = base_offset + relative + 1
             if header.max_timestamp > self.largest[0]:

@@ -33,7 +33,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.formats import FORMAT_5
+from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_producers
@@ -188,7 +188,7 @@ class Fetchers:
 
     def _reports_gaps(self, leader_id: int) -> bool:
         lease = self._view.leases.get(leader_id)
-        return lease is not None and lease.format_version >= FORMAT_5
+        return lease is not None and lease.format_version >= FORMAT_6
 
     def unfollow(self, partition: Partition) -> None:
         """Stop replicating `partition`."""
@@ -264,7 +264,7 @@ class LeaderFetcher:
         bootstrap: TierBootstrap | None = None,
         reports_gaps: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`reports_gaps` returns whether the leader's version sends its compaction offsets."""
+        """`reports_gaps` returns whether the leader's version sends compaction offsets that cover all its gaps."""
         self.leader_id = leader_id
         self._reports_gaps = reports_gaps
         self._counters = counters if counters is not None else FetchCounters()

@@ -330,6 +330,10 @@ class Repairs(DamageWatcher):
                 f"Move consumers to offset {first.end_offset}. Uploads, compaction and new replicas wait until the "
                 "records below that offset are deleted with kafka-delete-records"
             )
+            if partition.log.config.only_compact:
+                next_step += (
+                    ", which needs cleanup.policy=compact,delete and also deletes the intact keys there"
+                )
         if attempts.partition_id is None:
             logger.error("%r: %s", partition, cause)
         attempts.partition_id = _id_of(partition)
