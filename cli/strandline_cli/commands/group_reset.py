@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Command = Callable[..., Any]
+_KAFKA_SPELLINGS = ("--reset-offsets", "--reset-offset", "reset-offsets", "reset-offset")
 
 
 class _Reset(NamedTuple):
@@ -151,7 +152,7 @@ def reset(
         raise click.UsageError("--topic and --all-topics cannot be combined; remove one of them")
     if numbers and len(topics) != 1:
         raise click.UsageError("--partition needs exactly one --topic")
-    if not (yes or dry_run) and (is_spelled("--reset-offsets") or is_spelled("reset-offsets")):
+    if not (yes or dry_run) and any(map(is_spelled, _KAFKA_SPELLINGS)):
         warn("this is a preview, and no offset changes; add --execute to reset the offsets")
         dry_run = True
     admin, cluster = connect(target)

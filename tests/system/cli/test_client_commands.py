@@ -531,8 +531,9 @@ def test_a_reset_is_previewed_clamped_or_rejected_with_a_message(shell: Shell) -
     shell.out("produce", "dated", "-p", "0", "--json", text="\n".join(lines).encode())
     shell.out("groups", "reset", "dated", "-t", "dated", "-p", "0", "--to", "0")
 
-    preview = shell.run("groups", "--reset-offsets", "--group", "dated", "--all-topics", "--to-latest")
-    assert ("add --execute" in preview.stderr, committed(shell, "dated")) == (True, [0])
+    for verb in ("--reset-offsets", "--reset-offset", "Reset-Offset"):
+        preview = shell.run("groups", verb, "--group", "dated", "--all-topics", "--to-latest")
+        assert ("add --execute" in preview.stderr, committed(shell, "dated")) == (True, [0])
     assert "write @1700000001" in shell.error("groups", "reset", "dated", "--to", "1700000001", status=2)
     for position, offset in (("99", 3), ("-99", 0), ("2099-01-01", 3)):
         clamped = shell.run("groups", "reset", "dated", "--to", position)
