@@ -20,6 +20,7 @@ from uuid import UUID, uuid4
 
 import click
 
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
@@ -179,6 +180,11 @@ async def _restore(
             await procedure.copy_objects()
         finally:
             printer.cancel()
+        # The leftovers of this run would include the manifests of a later one.
+        if await next_attempt(bucket, cluster_id) > copy.attempt + 1:
+            raise StalledError(
+                "Replaced", f"a later restore into {destination.where} has begun; let it finish"
+            )
         await _configure(procedure, destination, world)
         await procedure.create_objects()
     report = procedure.report(is_done=not options.dry_run)
@@ -228,6 +234,13 @@ def _continue_earlier_run(procedure: Restore, world: World) -> None:
     empty = {topic.topic_name for topic in world.topics} - ids.keys()
     if ids or empty:
         procedure.copy.keep(frozenset(empty | {f"{name}-{topic_id}" for name, topic_id in ids.items()}))
+    planned = {*INTERNAL_TOPICS, *(plan.keys.topic for plan in procedure.copy.topics.topics)}
+    if lost := sorted(ids.keys() - planned):
+        # This run would delete the copies of these topics.
+        raise StalledError(
+            _NOT_EMPTY,
+            f"it has the only copy of topics that the source has since purged ({first_names(lost)})",
+        )
     earlier = {topic.topic_name: topic for topic in world.topics}
     for topic in map(Topic.from_object, procedure.planned_objects().topics):
         old = earlier.get(topic.topic_name, topic)

@@ -27,7 +27,7 @@ from strandline_operator.validation.schema import ManifestError
 from strandline_tiered.cluster_catalog import read_clusters, register_restore
 from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
 from strandline_tiered.envelope import FormatError
-from strandline_tiered.lineage import superseded_by_restore
+from strandline_tiered.lineage import StoredCluster, superseded_by_restore
 from strandline_tiered.newest_objects import delete_all
 
 DEFAULT_BROKERS = 3
@@ -66,21 +66,23 @@ class Restore:
     async def prepare(self) -> None:
         """Check everything that can be checked before the copy."""
         self.check_target(self._target)
-        clusters, identity = (
-            await read_clusters(self.copy.bucket),
-            (self._target.namespace, self._target.name),
-        )
-        # A restore deletes the objects under its prefix that it has not planned.
+        clusters, identity = await self._check_never_ran(), (self._target.namespace, self._target.name)
+        self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
+        await self.copy.prepare()
+        self.planned_objects()
+        self._contents()
+
+    async def _check_never_ran(self) -> list[StoredCluster]:
+        """Return the bucket's clusters. Raise StalledError if the new one has run, whose objects would be deleted."""
+        await objects.unstarted_partition_sets(self._target.store, self._target.name)
+        clusters = await read_clusters(self.copy.bucket)
         if any(found.cluster_id == self.copy.target_id and found.is_complete for found in clusters):
             raise StalledError(
                 "NotEmpty",
                 f"the cluster has run, and the bucket has its data under the id {self.copy.target_id}",
                 "Restore into a Cluster of another name, with spec.bootstrap.clusterId",
             )
-        self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
-        await self.copy.prepare()
-        self.planned_objects()
-        self._contents()
+        return clusters
 
     def check_target(self, target: Target) -> None:
         """Use the target as it is now. Raise StalledError if it lacks the authorization that protected the records."""
@@ -132,6 +134,8 @@ class Restore:
         """Record the lineage, so that the unfinished copy is never restored, and copy."""
         await register_restore(self.copy.bucket, self._record(), self.copy.attempt)
         await self.copy.run()
+        # Nothing holds brokers back during `tier restore`. If they have started, the leftovers include their uploads.
+        await self._check_never_ran()
 
     def _record(self) -> ClusterRecord:
         target, started_at_ms = self._target, self.copy.started_at_ms

@@ -1,4 +1,4 @@
-"""`strandline tier restore` with other options into a directory that an earlier run has filled."""
+"""`strandline tier restore` into a target that an earlier run has filled, or that is used meanwhile."""
 
 import asyncio
 import shlex
@@ -8,9 +8,13 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
 
+from strandline_cli.restore.copy import Copy
+from strandline_tiered.cluster_catalog import register_restore
+from strandline_tiered.cluster_record import ClusterRecord
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import TopicKeys
 from strandline_tiered.restore import read_cluster
+from strandline_tiered.topic_manifest import FINAL
 
 PAYMENTS = TopicKeys(OLD, "payments", UUID(int=6))
 DELETED_ORDERS = TopicKeys(OLD, "orders", UUID(int=7))
@@ -73,3 +77,38 @@ def test_the_advice_for_an_unknown_name_is_to_list_the_topics(restore, options):
     result = restore(options)
     assert (result.exit_code, "strandline tier ls" in result.stderr) == (1, True), result.output
     assert "--leave-out TOPIC" not in result.stderr
+
+
+def test_a_later_run_keeps_the_copy_of_a_topic_that_the_source_has_purged(restore, tmp_path):
+    assert restore(f"--topic orders-{DELETED_ORDERS.topic_id}").exit_code == 0
+    bucket = DirectoryStore(tmp_path / "bucket")
+    asyncio.run(
+        put_topic(
+            bucket, DELETED_ORDERS, 1, epoch=FINAL.leader_epoch, sequence=FINAL.sequence, deleted_at_ms=0
+        )
+    )
+    before = sorted((tmp_path / "bucket").rglob("*"))
+    result = restore("--topic payments")
+    assert sorted((tmp_path / "bucket").rglob("*")) == before
+    assert (result.exit_code, "has since purged (orders)" in result.stderr) == (1, True), result.output
+
+
+@pytest.mark.parametrize(("writer", "message"), [("broker", "has run"), ("restore", "a later restore")])
+def test_objects_of_a_writer_that_starts_during_the_copy_are_kept(
+    restore, tmp_path, monkeypatch, writer, message
+):
+    run, written = Copy.run, []
+
+    async def write_and_run(copy):
+        keys = TopicKeys(copy.target_id, "new", UUID(int=9)).partition(0)
+        await put_partition(copy.bucket, keys, (0, 5), claims=(1,) if writer == "broker" else ())
+        if writer == "restore":
+            await register_restore(copy.bucket, ClusterRecord(copy.target_id, "", "", 0), copy.attempt + 1)
+        written.extend([info.key async for info in copy.bucket.list(keys.prefix)])
+        await run(copy)
+
+    monkeypatch.setattr(Copy, "run", write_and_run)
+    result = restore("")
+    assert written
+    assert all((tmp_path / "bucket" / key).exists() for key in written)
+    assert (result.exit_code, message in result.stderr) == (1, True), result.output
