@@ -21,6 +21,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker import audit
 from strandline_broker.cluster.lease_keeper import LeaseThread
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import StoreError
@@ -49,9 +50,7 @@ _RETAINED_BYTES = 64 << 20
 
 def run(config: BrokerConfig) -> int:
     """Run one broker until SIGTERM or SIGINT. Return the exit code: 0 after a clean stop, 1 after a reported failure."""
-    logging.basicConfig(
-        level=config.log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=sys.stderr
-    )
+    _configure_logging(config.log_level)
     warn_of_open_listeners(config)
     _keep_memory_mapped()
     raise_gc_threshold()
@@ -67,6 +66,13 @@ def run(config: BrokerConfig) -> int:
     except (IdentityError, OSError, StoreError) as error:
         print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
+
+
+def _configure_logging(level: str) -> None:
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(audit.LogFormatter())
+    logging.basicConfig(level=level, handlers=[handler])
+    audit.logger.setLevel(logging.INFO)  # `log_level` cannot turn the audit log off
 
 
 def _keep_memory_mapped() -> None:

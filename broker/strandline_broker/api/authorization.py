@@ -45,6 +45,7 @@ from strandline_broker.security.acl import (
 )
 
 if TYPE_CHECKING:
+    from strandline_broker.audit import AuditLog
     from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.net.connection import Connection
 
@@ -151,7 +152,14 @@ class ConnectionPermissions:
 class Access:
     """The authorizer of one broker. The Cluster's spec takes precedence over the broker's `configured` settings."""
 
-    def __init__(self, view: ClusterView, configured: Authorization | None, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        view: ClusterView,
+        configured: Authorization | None,
+        now: Callable[[], float],
+        audit: AuditLog | None = None,
+    ) -> None:
+        self._audit = audit
         self._view = view
         self._configured = configured
         # None if authorization is off, or from a change of the ACLs until the next check rebuilds it.
@@ -245,7 +253,7 @@ class Access:
         self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME
     ) -> KafkaError | None:
         """Return the authorization error if the connection lacks the permission, or None. Logs and counts a denial."""
-        return None if self.may(connection, permission, name) else self._deny(connection, permission, name)
+        return None if self.may(connection, permission, name) else self.deny(connection, permission, name)
 
     def check(self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME) -> None:
         """Raise KafkaError if the connection lacks the permission."""
@@ -317,9 +325,14 @@ class Access:
             return 0
         return self.operations(connection, ResourceType.CLUSTER)
 
-    def _deny(self, connection: Connection, permission: AccessRequirement, name: str) -> KafkaError:
+    def deny(
+        self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME
+    ) -> KafkaError:
+        """Count and log a denial, and return its error."""
         operation, resource_type = permission.operation.text, permission.resource_type.text
         self.denials[operation, resource_type] += 1
+        if self._audit is not None:
+            self._audit.record_denial(connection.actor, operation, resource_type, name)
         self._log.log(
             logging.INFO,
             "refused",

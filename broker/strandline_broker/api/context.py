@@ -7,7 +7,7 @@ substitute fakes. Everything runs on the event loop's thread.
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -22,6 +22,7 @@ from strandline_broker.wire.apis import Registry
 if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
+    from strandline_broker.audit import AuditLog
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.machine import Ticket, TxnPartition
@@ -40,7 +41,7 @@ class Request:
     `body` is the kio entity for the request's version, so it lacks the fields of other versions.
     """
 
-    __slots__ = ("api_key", "body", "client_id", "connection", "correlation_id", "version")
+    __slots__ = ("api_key", "body", "client_id", "connection", "correlation_id", "on_end", "version")
 
     def __init__(
         self,
@@ -57,6 +58,14 @@ class Request:
         self.client_id = client_id
         self.connection = connection
         self.body = body
+        self.on_end: Callable[[Request, Mapping[str, Any]], None] | None = None
+        """Receives the response of an audited request."""
+
+    def end(self, response: Mapping[str, Any]) -> None:
+        """Pass the response to `on_end`, at most once. An empty response means that the result is unknown."""
+        on_end, self.on_end = self.on_end, None
+        if on_end is not None:
+            on_end(self, response)
 
     @property
     def timeout_ms(self) -> int:
@@ -308,6 +317,11 @@ class BrokerApi(Protocol):
     @property
     def access(self) -> Access:
         """The authorizer."""
+        ...
+
+    @property
+    def audit(self) -> AuditLog:
+        """The audit log."""
         ...
 
     @property

@@ -18,8 +18,10 @@ import importlib
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from strandline_broker.api.audited_changes import is_audited, record_changes
 from strandline_broker.api.authorization import (
     ALTER_CLUSTER,
     ALTER_CLUSTER_CONFIGS,
@@ -290,6 +292,7 @@ class Dispatcher:
         self._frame_handlers = frame_handlers(broker)
         self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
         """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
+        self._record_changes = partial(record_changes, broker)
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}
@@ -414,10 +417,17 @@ class Dispatcher:
         ):
             return HOLD
         request = Request(key, version, header.correlation_id, header.client_id, connection, body)
-        result = cold_handler(key)(self._broker, request)
+        if is_audited(request):
+            request.on_end = self._record_changes
+        try:
+            result = cold_handler(key)(self._broker, request)
+        except Exception:
+            request.end({})
+            raise
         if isinstance(result, Pending):
             return result
         if not inspect.isawaitable(result):
+            request.end(result)
             try:
                 return cold.encode_response(key, version, header.correlation_id, result)
             except ResponseTooLarge as error:
@@ -461,6 +471,7 @@ class Dispatcher:
     async def _wait(request: Request, result: Awaitable[Mapping[str, Any]], pending: Pending) -> None:
         try:
             body = await result
+            request.end(body)
             response = cold.encode_response(request.api_key, request.version, request.correlation_id, body)
         except ResponseTooLarge as error:
             _close_for_oversized_response(request, error)
@@ -470,6 +481,8 @@ class Dispatcher:
             logger.exception("%s v%d failed", request.api_key.name, request.version)
             request.connection.close(f"{request.api_key.name} failed")
             return
+        finally:
+            request.end({})  # takes effect only if the handler failed or was cancelled
         pending.complete(response)
 
 

@@ -60,12 +60,14 @@ class PendingGroupRequest(Pending):
         self._forget()
         try:
             complete = body if finish is None else finish(body)
+            request.end(complete)
             response = cold.encode_response(
                 request.api_key, request.version, request.correlation_id, complete
             )
         except Exception:
             # Close only this connection, so that its client retries and the coordinator can serve the others.
             logger.exception("%s v%d: cannot encode the response", request.api_key.name, request.version)
+            request.end({})
             request.connection.close(f"{request.api_key.name} failed")
             return
         self.complete(response)
@@ -78,6 +80,8 @@ class PendingGroupRequest(Pending):
     def detach(self) -> None:
         """See `Pending.detach`."""
         super().detach()
+        if self._request is not None:
+            self._request.end({})
         self._forget()
 
     def _forget(self) -> None:

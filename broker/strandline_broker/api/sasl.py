@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from strandline_broker.net.buffers import Response
@@ -101,12 +102,13 @@ class SaslAuthenticator:
         connection.principal = _ANONYMOUS
         connection.context = SaslGate(self, connection, mechanisms)
         if OAUTHBEARER in mechanisms:
-            connection.http = self._handle_http
+            connection.http = partial(self._handle_http, connection)
 
-    def _handle_http(self, request: bytes) -> bytes | None:
+    def _handle_http(self, connection: Connection, request: bytes) -> bytes | None:
         from strandline_broker.security.oauth import handle_token_request
 
-        return handle_token_request(request, self.verifier(), self.clock.now_ms() / 1000)
+        on_rejected = partial(connection.record_failed_authentication, "token request")
+        return handle_token_request(request, self.verifier(), self.clock.now_ms() / 1000, on_rejected)
 
 
 class SaslGate:
@@ -164,6 +166,7 @@ class SaslGate:
         session = self._session
         if session.state is SessionState.AUTHENTICATED:
             text = f"the session of {self._connection.principal} expired without re-authentication"
+            self._connection.record_failed_authentication("SASL reauthentication", text, session.name)
             self._connection.close(text, CloseReason.SESSION_EXPIRED)
             return None
         if session.state is SessionState.RAW_TOKENS:
@@ -268,7 +271,9 @@ class SaslGate:
         if session.state is SessionState.AUTHENTICATED:
             # The subject of an OAuth token does not have to be a known user.
             if session.mechanism != OAUTHBEARER and session.name not in self._authenticator.users():
-                connection.close(f"user {session.name!r} was removed", CloseReason.USER_REMOVED)
+                text = f"user {session.name!r} was removed"
+                connection.record_failed_authentication("SASL", text, session.name)
+                connection.close(text, CloseReason.USER_REMOVED)
                 return None
             self._timer.cancel()
             connection.mark_authenticated()
@@ -281,6 +286,9 @@ class SaslGate:
 
     def _fail(self, pending: Pending, response: bytes | None, kind: CloseReason, reason: str) -> None:
         """Respond and close after a delay, which slows down password guessing without affecting other connections."""
+        # Record the failure now, because the client may disconnect during the delay.
+        operation = "SASL" if self._session.name is None else "SASL reauthentication"
+        self._connection.record_failed_authentication(operation, reason, self._session.rejected_name)
 
         def end() -> None:
             pending.complete(response)

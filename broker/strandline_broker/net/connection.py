@@ -55,6 +55,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.errors import quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.net.buffers import (
@@ -288,6 +289,16 @@ class Connection:
     def __repr__(self) -> str:
         client = "" if self.client_id is None else f" client.id={quoted(self.client_id)}"
         return f"<Connection {self.id} {self.listener.name} {self.peer[0]}:{self.peer[1]}{client}>"
+
+    @property
+    def actor(self) -> Actor:
+        """The client, as the audit log names it."""
+        return Actor(self.principal, self.peer, self.listener.name, self.client_id)
+
+    def record_failed_authentication(self, operation: str, reason: str, user: str | None = None) -> None:
+        """See `AuditLog.record_failed_authentication`."""
+        if self._hub.audit is not None:
+            self._hub.audit.record_failed_authentication(self.actor, operation, reason, user)
 
     def start(self) -> None:
         """Start reading from the socket."""
@@ -863,6 +874,7 @@ class Hub:
         "_scheduled",
         "_unflushed",
         "_waking",
+        "audit",
         "broker_pool",
         "burst_range",
         "connections",
@@ -892,6 +904,7 @@ class Hub:
         limits: Limits,
         metrics: NetMetrics,
         removed: Callable[[Connection], None],
+        audit: AuditLog | None = None,
     ) -> None:
         self.loop = loop
         self.now = loop.time
@@ -901,6 +914,7 @@ class Hub:
         self.max_frame_bytes = limits.max_frame_bytes
         self.burst_range = range(limits.max_requests_per_burst)
         self.metrics = metrics
+        self.audit = audit
         self.removed = removed
         self.log = RateLimitedLog(logging.getLogger("strandline_broker.net"), loop.time)
         # Clients, brokers and unauthenticated connections have separate pools. The last is sized for its connection limit.

@@ -13,6 +13,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.net.connection import Connection, Hub, Listener, RequestHandler
 from strandline_broker.net.limits import Limits
 from strandline_broker.net.metrics import CloseReason, NetMetrics
@@ -23,6 +24,7 @@ from strandline_broker.net.tls import (
     TlsScratch,
     TlsSource,
     TlsStream,
+    is_certificate_failure,
 )
 from strandline_broker.seams.network import Address, ListenSocket, Network, Stream
 from strandline_broker.security.principals import principal_of
@@ -69,12 +71,13 @@ class Server:
         limits: Limits | None = None,
         *,
         metrics: NetMetrics | None = None,
+        audit: AuditLog | None = None,
     ) -> None:
         self.limits = limits or Limits()
         self.metrics = metrics or NetMetrics()
         self._network = network
         self._loop = asyncio.get_running_loop()
-        self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed)
+        self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit)
         self._open: dict[str, _Open] = {}
         # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
         self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}
@@ -264,7 +267,7 @@ class Server:
                     principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
                 except (ValueError, OSError) as malformed:
                     text = f"cannot read the subject of the client certificate: {malformed}"
-                    self._reject(listener, stream, CloseReason.TLS_FAILED, text)
+                    self._fail_handshake(listener, stream, text, is_authentication=True)
                     return
                 self.metrics.tls_handshakes += 1
                 self._serve(entry, Connection(self._hub, stream, listener, principal))
@@ -274,7 +277,8 @@ class Server:
                 else:
                     self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
             else:
-                self._reject(listener, stream, CloseReason.TLS_FAILED, tls.handshake_failed(error))
+                text = tls.handshake_failed(error)
+                self._fail_handshake(listener, stream, text, is_authentication=is_certificate_failure(error))
 
         self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
         unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up)
@@ -282,6 +286,14 @@ class Server:
             stream.handshake(done)
         except OSError as error:
             done(error)
+
+    def _fail_handshake(
+        self, listener: Listener, stream: Stream, text: str, *, is_authentication: bool
+    ) -> None:
+        if is_authentication and self._hub.audit is not None:
+            actor = Actor("User:ANONYMOUS", stream.peer, listener.name, None)
+            self._hub.audit.record_failed_authentication(actor, "TLS", text)
+        self._reject(listener, stream, CloseReason.TLS_FAILED, text)
 
     def reload_certificates(self) -> None:
         """Reload changed certificate files for new connections. This also runs periodically.

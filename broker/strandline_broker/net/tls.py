@@ -115,6 +115,15 @@ class NotTlsError(OSError):
     """The client does not speak TLS."""
 
 
+def is_certificate_failure(error: OSError) -> bool:
+    """Return whether a handshake failed because the client's certificate is missing or invalid."""
+    reason = getattr(error, "reason", None)
+    return isinstance(error, ssl.SSLCertVerificationError) or reason in (
+        "PEER_DID_NOT_RETURN_A_CERTIFICATE",
+        "BAD_SIGNATURE",
+    )
+
+
 class TlsScratch:
     """Buffers that all TLS streams of a loop share, for received ciphertext and for file contents."""
 

@@ -45,6 +45,8 @@ class Failure:
 
     reason: str
     message: str | None = None
+    name: str | None = None
+    """The user that the client claimed to be, if that user exists. An unknown name may be a mistyped password."""
 
 
 @dataclass(frozen=True, slots=True)

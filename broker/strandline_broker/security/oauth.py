@@ -202,10 +202,13 @@ class OAuthExchange:
         return Success(identity.name, lifetime_s=max(identity.expires - now, 0.0))
 
 
-def handle_token_request(request: bytes, verifier: Verifier | None, now: float) -> bytes | None:
+def handle_token_request(
+    request: bytes, verifier: Verifier | None, now: float, on_rejected: Callable[[str], None] = lambda _: None
+) -> bytes | None:
     """Return the HTTP response to a token request, or None if the request is incomplete.
 
     `request` holds all bytes received so far, and the caller limits its size. `now` is in seconds since the epoch.
+    `on_rejected` receives the reason if the token is invalid.
     """
     head, end_of_head, body = request.partition(b"\r\n\r\n")
     if not end_of_head:
@@ -241,6 +244,7 @@ def handle_token_request(request: bytes, verifier: Verifier | None, now: float) 
     try:
         identity = verifier.verify(token, now)
     except TokenRejected as error:
+        on_rejected(str(error))
         return _error_response(HTTPStatus.BAD_REQUEST, "invalid_grant", str(error))
     seconds = max(0, int(identity.expires - now))
     return _http(HTTPStatus.OK, {"access_token": token, "token_type": "Bearer", "expires_in": seconds})

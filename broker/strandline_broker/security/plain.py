@@ -65,6 +65,6 @@ def _check(found: FoundUser, password: str) -> Check:
         correct = found.credential.verifies(prepared)
         if correct and found.known:
             return Success(found.name)
-        return Failure(found.failure_reason(), _WRONG)
+        return Failure(found.failure_reason(), _WRONG, found.name if found.known else None)
 
     return Check(run)

@@ -139,7 +139,7 @@ class ScramExchange:
             correct = _proves(self._mechanism, credential, signed, match["proof"])
         signature = self._mechanism.hmac(credential.server_key, signed)
         if not (correct and found.known):
-            return Failure(found.failure_reason())
+            return Failure(found.failure_reason(), name=found.name if found.known else None)
         return Success(found.name, b"v=" + base64.b64encode(signature))
 
 

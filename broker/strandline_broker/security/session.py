@@ -93,6 +93,7 @@ class SaslSession:
         "_new_exchange",
         "_reauthentication_began",
         "name",
+        "rejected_name",
         "state",
     )
 
@@ -109,6 +110,8 @@ class SaslSession:
         self.state = SessionState.NEW
         self.name: str | None = None
         """The authenticated user's name. Re-authentication cannot change it."""
+        self.rejected_name: str | None = None
+        """The existing user as whom the client failed to authenticate."""
 
     @property
     def never_expires(self) -> bool:
@@ -182,10 +185,13 @@ class SaslSession:
         self._exchange = None
         if isinstance(outcome, Success) and self.name not in (None, outcome.name):
             message = f"Cannot change principals during re-authentication from User.{self.name}: User.{outcome.name}"
-            outcome = Failure(f"{outcome.name!r} authenticates on a connection of {self.name!r}", message)
+            outcome = Failure(
+                f"{outcome.name!r} authenticates on a connection of {self.name!r}", message, outcome.name
+            )
         again = "re-" if self.name is not None else ""
         if isinstance(outcome, Failure):
             self.state = SessionState.FAILED
+            self.rejected_name = outcome.name
             message = outcome.message or (
                 f"Authentication failed during {again}authentication due to invalid credentials "
                 f"with SASL mechanism {self._mechanism}"

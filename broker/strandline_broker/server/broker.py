@@ -36,6 +36,7 @@ from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
+from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.cluster.formats import FORMAT_VERSION
 from strandline_broker.cluster.model import BrokerPhase, ReplicaRef
@@ -167,7 +168,8 @@ class Broker:
         self.disk_threads = DiskThreads(self._loop, threads)
         self.tasks = Tasks(self._loop, rng)
         self.view = ClusterView(store, config.cluster_name, rng=rng)
-        self.access = Access(self.view, config.authorization, clock.monotonic)
+        self.audit = AuditLog(clock, config.broker_id)
+        self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
         self.quotas = ClientQuotas(self.view, clock.monotonic)
         self.logs = LogManager(
             disk,
@@ -421,7 +423,7 @@ class Broker:
         self._dispatcher = Dispatcher(
             self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
         )
-        self.server = Server(self._network, self._dispatcher, config.net_limits())
+        self.server = Server(self._network, self._dispatcher, config.net_limits(), audit=self.audit)
         if self.tiering is not None:
             self._create_points(self.tiering)
 
@@ -660,6 +662,7 @@ class Broker:
         await self.coordinators.close()
         await self.server.close()
         await self._dispatcher.close()
+        self.audit.report_dropped()
         await self.replication.fetchers.close()
         await self.tasks.cancel()
         if self.points is not None:

@@ -20,6 +20,7 @@ from strandline_broker.api.authorization import Access
 from strandline_broker.api.client_quotas import ClientQuotas
 from strandline_broker.api.context import LogDir, Request
 from strandline_broker.api.dispatch import FrameHandler, build_registry, cold_handler
+from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -75,6 +76,10 @@ class FakeConnection:
         self.client_id: str | None = None
         self.paused_s = 0.0
         self.client_software: tuple[str, str] | None = None
+
+    @property
+    def actor(self) -> Actor:
+        return Actor(self.principal, self.peer, self.listener.name, self.client_id)
 
     def throttle(self, seconds: float) -> None:
         self.paused_s = seconds
@@ -137,7 +142,8 @@ class FakeBroker:
         self.clock = ManualClock()
         self.rng = random.Random(1)
         self.registry = build_registry()
-        self.access = Access(view, config.authorization, self.clock.monotonic)
+        self.audit = AuditLog(self.clock, config.broker_id)
+        self.access = Access(view, config.authorization, self.clock.monotonic, self.audit)
         self.quotas = ClientQuotas(view, self.clock.monotonic)
         self.partitions: dict[tuple[str, int], FakePartition] = {}
         self.next_producer_id = 4000

@@ -22,7 +22,7 @@ def login(token: bytes, known: Users = ALICE) -> Success | Failure:
 def test_right_and_wrong_passwords() -> None:
     assert login(b"\0alice\0secret") == Success("alice")
     assert login(b"alice\0alice\0secret") == Success("alice")
-    assert login(b"\0alice\0secret2") == Failure("wrong password for user 'alice'", WRONG)
+    assert login(b"\0alice\0secret2") == Failure("wrong password for user 'alice'", WRONG, "alice")
     assert login(b"\0mallory\0secret") == Failure("no such user", WRONG)
 
 

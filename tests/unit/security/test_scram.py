@@ -73,7 +73,8 @@ def test_wrong_passwords_and_unknown_names_look_the_same(
 ) -> None:
     server, client = exchange(mechanism), ScramClient(mechanism, name, password)
     challenge = challenge_of(server, client.first())
-    assert failure_of(server, client.final(challenge)) == Failure(reason)
+    logged_name = "alice" if "alice" in reason else None
+    assert failure_of(server, client.final(challenge)) == Failure(reason, name=logged_name)
     again = challenge_of(exchange(mechanism), client.first())
     assert challenge == again, "the salt is the same every time (and so is the nonce, of the same seed)"
     assert len(challenge) == len(

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from strandline_broker.api.authorization import READ_TOPIC
+from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -154,9 +154,8 @@ class FetchHandler:
             if connection.listener.internal:
                 return self._replica_handler.handle(connection, header, request)
             # Only an authenticated inter-broker listener may move high watermarks (design section 5).
-            return encode_fetch_response(
-                version, header.correlation_id, int(ErrorCode.CLUSTER_AUTHORIZATION_FAILED), 0, []
-            )
+            denial = self._access.deny(connection, CLUSTER_ACTION)
+            return encode_fetch_response(version, header.correlation_id, int(denial.code), 0, [])
         if request.session_epoch <= 0 and self._hold_if_early(connection, header, request):
             return HOLD
         if (

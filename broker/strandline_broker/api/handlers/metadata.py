@@ -41,6 +41,7 @@ from strandline_broker.api.topics import (
     remaining_capacity,
     reserve_partitions,
 )
+from strandline_broker.audit import Actor, Change
 from strandline_broker.cluster.cluster_settings import (
     AUTO_CREATE_TOPICS,
     PartitionCapacity,
@@ -153,7 +154,7 @@ class AutoCreation:
         self._rejected_until: dict[str, float] = {}
         self._capacity: tuple[int, PartitionCapacity] | None = None
 
-    def start(self, name: str) -> ErrorCode:
+    def start(self, name: str, actor: Actor) -> ErrorCode:
         """Start creating a topic if possible, and return the error code that Metadata reports for it now."""
         code = ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
         if name in self._rejected_until:
@@ -169,7 +170,7 @@ class AutoCreation:
             if rejection.code in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR):
                 return rejection.code
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        task = asyncio.get_running_loop().create_task(self._create(plan), name=f"auto-create {name}")
+        task = asyncio.get_running_loop().create_task(self._create(plan, actor), name=f"auto-create {name}")
         self._in_flight[name] = task, plan
         task.add_done_callback(lambda _: self._in_flight.pop(name, None))
         return code
@@ -185,10 +186,10 @@ class AutoCreation:
             self._capacity = view.version, capacity
         return self._capacity[1]
 
-    async def _create(self, plan: NewTopic) -> None:
+    async def _create(self, plan: NewTopic, actor: Actor) -> None:
         was_rejected = plan.name in self._rejected_until
         rejection = (await self._existing_rejection(plan.name) if was_rejected else None) or await self._try(
-            plan
+            plan, actor
         )
         self._rejected_until.pop(plan.name, None)
         if rejection is None:
@@ -200,14 +201,20 @@ class AutoCreation:
                 del self._rejected_until[next(iter(self._rejected_until))]
             self._rejected_until[plan.name] = asyncio.get_running_loop().time() + _REJECTION_TTL_S
 
-    async def _try(self, plan: NewTopic) -> KafkaError | None:
+    async def _try(self, plan: NewTopic, actor: Actor) -> KafkaError | None:
         """Create a topic, and return the error if that fails."""
+        code = None
         try:
             await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _TIMEOUT_S)
+            code = ErrorCode.NONE
         except KafkaError as rejection:
+            code = rejection.code
             if rejection.code is ErrorCode.TOPIC_ALREADY_EXISTS:
                 return await self._existing_rejection(plan.name)
             return rejection
+        finally:
+            change = Change("Topic", plan.name, code, {"partition_count": plan.partitions})
+            self._broker.audit.record_change(actor, "AutoCreateTopic", change)
         logger.info("auto-created topic %s with %d partition(s)", plan.name, plan.partitions)
         return None
 
@@ -425,7 +432,7 @@ class _ResponseBuilder:
                 return rejection.code
         self._creations_tried += 1
         return (
-            auto_creation.start(name)
+            auto_creation.start(name, self.connection.actor)
             if self._creations_tried <= _MAX_CREATIONS
             else ErrorCode.LEADER_NOT_AVAILABLE
         )

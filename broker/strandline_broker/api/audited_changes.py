@@ -1,0 +1,371 @@
+"""Describes administrative requests for the audit log: which resources they changed, how, and with which result.
+
+Each API has a function that joins the request with the response. The response is empty if the request ended without one.
+The functions copy fields by name, so a secret reaches the log only if a function names it. Error messages are never
+copied, because they can quote a rejected value.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from strandline_broker.api.groups import id_of, name_of
+from strandline_broker.audit import Change
+from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_broker.cluster.group_config import GROUP_CONFIGS
+from strandline_broker.cluster.topic_config import TABLE
+from strandline_broker.errors import ErrorCode
+from strandline_broker.security.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
+from strandline_broker.wire.apis import ApiKey
+
+if TYPE_CHECKING:
+    from strandline_broker.api.context import BrokerApi, Request
+    from strandline_broker.cluster.view import ClusterCache
+
+logger = logging.getLogger(__name__)
+
+Body: TypeAlias = Mapping[str, Any]
+_Changes: TypeAlias = Iterator[Change]
+
+PARTITIONS_PER_LINE: Final = 100
+REDACTED: Final = "[redacted]"
+_PUBLIC_CONFIGS: Final = frozenset(
+    (
+        *(name for key in TABLE if not key.sensitive for name in (key.name, *key.broker_synonyms)),
+        *(name for name, key in {**CLUSTER_SETTINGS, **GROUP_CONFIGS}.items() if not key.sensitive),
+        "leader.replication.throttled.rate",
+        "follower.replication.throttled.rate",
+    )
+)
+"""The configs whose values are logged. Any other name may be one of Kafka's passwords."""
+_DENIALS: Final = frozenset(code for code in ErrorCode if code.name.endswith("_AUTHORIZATION_FAILED"))
+_CONFIG_RESOURCES: Final = {2: "Topic", 4: "Broker", 8: "BrokerLogger", 16: "ClientMetrics", 32: "Group"}
+_CONFIG_OPERATIONS: Final = {0: "set", 1: "delete", 2: "append", 3: "subtract"}
+_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
+_ACL_RESOURCES, _ACL_PATTERNS, _ACL_OPERATIONS, _ACL_PERMISSIONS = (
+    {1: "Any", **{member.value: member.text for member in names}}
+    for names in (ResourceType, PatternType, Operation, Permission)
+)
+_ACL_FIELDS: Final = ("resource_type", "resource_name", "pattern_type", "principal", "host")
+
+
+def is_audited(request: Request) -> bool:
+    """Return whether a request asks for an administrative change.
+
+    Four APIs also carry the routine work of applications and brokers, so the request's content decides.
+    """
+    key, body = request.api_key, request.body
+    if key not in DESCRIBERS:
+        return False
+    match key:
+        case ApiKey.OFFSET_COMMIT:
+            return not body.member_id
+        case ApiKey.LEAVE_GROUP:
+            # Administrators remove static members by instance id. For other members, Kafka's admin client gives a reason.
+            members = getattr(body, "members", ())
+            return len(members) > 1 or any(
+                not member.member_id or "by an admin" in (getattr(member, "reason", None) or "")
+                for member in members
+            )
+        case ApiKey.INIT_PRODUCER_ID:
+            return body.transactional_id is not None and getattr(body, "producer_id", -1) < 0
+        case ApiKey.WRITE_TXN_MARKERS:
+            return not request.connection.listener.internal
+    return not getattr(body, "validate_only", False)
+
+
+def record_changes(broker: BrokerApi, request: Request, response: Body) -> None:
+    """Write the audit lines of a request for which `is_audited` is true. `response` is empty if there is none."""
+    actor = request.connection.actor._replace(client_id=request.client_id)
+    operation = request.api_key.display_name
+    try:
+        for change in DESCRIBERS[request.api_key](request.body, response, broker.view):
+            if change.code not in _DENIALS:  # `Access` has recorded the denial
+                broker.audit.record_change(actor, operation, change)
+    except Exception:
+        # The change has happened, so the client must get its response, and the log must name the client.
+        logger.exception("cannot describe a %s request for the audit log", operation)
+        broker.audit.record_change(actor, operation, Change("Cluster", CLUSTER_NAME, None))
+
+
+class _Codes:
+    """The error codes of a response by resource. An error of the whole response applies to every resource."""
+
+    def __init__(self, response: Body, rows: Iterable[tuple[object, Body]]) -> None:
+        self._error: int | None = response.get("error_code")
+        self._codes = {key: row.get("error_code", ErrorCode.NONE) for key, row in rows}
+
+    def __getitem__(self, key: object) -> int | None:
+        return self._error or self._codes.get(key)
+
+
+def _codes(response: Body, array: str, name: str) -> _Codes:
+    return _Codes(response, ((row[name], row) for row in response.get(array, ())))
+
+
+def _partition_codes(response: Body, array: str, name: str) -> _Codes:
+    topics = response.get(array, ())
+    rows = (((topic[name], row["partition_index"]), row) for topic in topics for row in topic["partitions"])
+    return _Codes(response, rows)
+
+
+def _by_result(
+    template: Change, field: str, partitions: Iterable[tuple[int, int | None, object]]
+) -> _Changes:
+    """Group partitions, given as (index, code, new value), into lines that have one result each.
+
+    The details list the indexes if `field` is "partitions". Otherwise `field` maps each index to its new value.
+    """
+    grouped: defaultdict[int | None, list[tuple[int, object]]] = defaultdict(list)
+    for index, code, value in partitions:
+        grouped[code].append((index, value))
+    for code, items in grouped.items():
+        for first in range(0, len(items), PARTITIONS_PER_LINE):
+            values = dict(items[first : first + PARTITIONS_PER_LINE])
+            details = {**(template.details or {}), field: list(values) if field == "partitions" else values}
+            yield template._replace(code=code, details=details)
+
+
+def _config_value(config: Any) -> str | None:
+    return config.value if config.name in _PUBLIC_CONFIGS or config.value is None else REDACTED
+
+
+# -- topics and partitions -----------------------------------------------------------------------------------------------
+
+
+def _create_topics(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "topics", "name")
+    for topic in body.topics:
+        details = {
+            "partition_count": len(topic.assignments) or topic.num_partitions,
+            "replication_factor": topic.replication_factor,
+            "configs": {config.name: _config_value(config) for config in topic.configs},
+        }
+        yield Change("Topic", topic.name, codes[topic.name], details)
+
+
+def _delete_topics(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    # The response has the name of a topic that the request gave by id.
+    if response:
+        topics = [(row["name"], row["topic_id"], row["error_code"]) for row in response["responses"]]
+    elif hasattr(body, "topics"):
+        topics = [(topic.name, topic.topic_id, None) for topic in body.topics]
+    else:
+        topics = [(name, None, None) for name in body.topic_names]
+    for name, topic_id, code in topics:
+        yield Change("Topic", name, code, {"topic_id": str(topic_id)} if topic_id else None)
+
+
+def _create_partitions(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "results", "name")
+    for topic in body.topics:
+        yield Change("Topic", topic.name, codes[topic.name], {"partition_count": topic.count})
+
+
+def _delete_records(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _partition_codes(response, "topics", "name")
+    for topic in body.topics:
+        rows = ((p.partition_index, codes[topic.name, p.partition_index], p.offset) for p in topic.partitions)
+        yield from _by_result(Change("Topic", topic.name, None), "offsets", rows)
+
+
+def _reassign(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _partition_codes(response, "responses", "name")
+    for topic in body.topics:
+        rows = (
+            (p.partition_index, codes[topic.name, p.partition_index], p.replicas) for p in topic.partitions
+        )
+        yield from _by_result(Change("Topic", topic.name, None), "replicas", rows)
+
+
+def _alter_log_dirs(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _partition_codes(response, "results", "topic_name")
+    for directory in body.dirs:
+        for topic in directory.topics:
+            rows = ((index, codes[topic.name, index], None) for index in topic.partitions)
+            template = Change("Topic", topic.name, None, {"path": directory.path})
+            yield from _by_result(template, "partitions", rows)
+
+
+def _elect_leaders(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    details = {"election": "unclean" if getattr(body, "election_type", 0) else "preferred"}
+    topics = response.get("replica_election_results")
+    if not topics and (not response or response.get("error_code")):
+        yield Change("Cluster", CLUSTER_NAME, response.get("error_code"), details)
+    for topic in topics or ():
+        rows = ((row["partition_id"], row["error_code"], None) for row in topic["partition_result"])
+        yield from _by_result(Change("Topic", topic["topic"], None, details), "partitions", rows)
+
+
+# -- configs and features ------------------------------------------------------------------------------------------------
+
+
+def _alter_configs(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    rows = response.get("responses", ())
+    codes = _Codes(response, (((row["resource_type"], row["resource_name"]), row) for row in rows))
+    for resource in body.resources:
+        details: defaultdict[str, dict[str, str | None]] = defaultdict(dict)
+        for config in resource.configs:
+            operation = _CONFIG_OPERATIONS.get(getattr(config, "config_operation", 0), "invalid")
+            details[operation][config.name] = _config_value(config)
+        kind, name = resource.resource_type, resource.resource_name
+        yield Change(_CONFIG_RESOURCES.get(kind, "Unknown"), name, codes[kind, name], details)
+
+
+def _update_features(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "results", "feature")
+    for update in body.feature_updates:
+        yield Change("Feature", update.feature, codes[update.feature], {"level": update.max_version_level})
+
+
+# -- ACLs, quotas and credentials ----------------------------------------------------------------------------------------
+
+
+def _acl(code: int | None, fields: Iterable[Any], operation: int, permission: int) -> Change:
+    """Describe an ACL or a filter, whose `fields` are in the order of `_ACL_FIELDS`."""
+    kind, name, pattern, principal, host = fields
+    acl = {
+        "pattern": _ACL_PATTERNS.get(pattern, pattern),
+        "principal": principal,
+        "host": host,
+        "operation": _ACL_OPERATIONS.get(operation, operation),
+        "permission": _ACL_PERMISSIONS.get(permission, permission),
+    }
+    return Change(_ACL_RESOURCES.get(kind, "Unknown"), name, code, acl)
+
+
+def _create_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _Codes(response, enumerate(response.get("results", ())))
+    for position, acl in enumerate(body.creations):
+        fields = acl.resource_type, acl.resource_name, acl.resource_pattern_type, acl.principal, acl.host
+        yield _acl(codes[position], fields, acl.operation, acl.permission_type)
+
+
+def _delete_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    """Yield each ACL that matched, and each filter that failed."""
+    results = response.get("filter_results", ())
+    codes = _Codes(response, enumerate(results))
+    for position, wanted in enumerate(body.filters):
+        if codes[position] != ErrorCode.NONE:
+            fields = [getattr(wanted, f"{field}_filter") for field in _ACL_FIELDS]
+            yield _acl(codes[position], fields, wanted.operation, wanted.permission_type)
+    for result in results:
+        for row in result.get("matching_acls", ()):
+            fields = [row[field] for field in _ACL_FIELDS]
+            yield _acl(row["error_code"], fields, row["operation"], row["permission_type"])
+
+
+def _alter_quotas(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    rows = response.get("entries", ())
+    codes = _Codes(
+        response,
+        ((frozenset((p["entity_type"], p["entity_name"]) for p in row["entity"]), row) for row in rows),
+    )
+    for entry in body.entries:
+        parts = [(part.entity_type, part.entity_name) for part in entry.entity]
+        name = ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in parts)
+        # The values are strings, because JSON has no NaN or infinity.
+        quotas = {change.key: None if change.remove else str(change.value) for change in entry.ops}
+        yield Change("Quota", name, codes[frozenset(parts)], {"quotas": quotas})
+
+
+def _alter_credentials(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "results", "user")
+    for action, entries in (("delete", body.deletions), ("set", body.upsertions)):
+        for entry in entries:
+            yield Change("User", entry.name, codes[entry.name], {action: _MECHANISMS.get(entry.mechanism)})
+
+
+# -- groups and transactions ---------------------------------------------------------------------------------------------
+
+
+def _delete_groups(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "results", "group_id")
+    for group_id in body.groups_names:
+        yield Change("Group", group_id, codes[group_id])
+
+
+def _remove_members(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _Codes(response, enumerate(response.get("members", ())))
+    for position, member in enumerate(body.members):
+        details = {"member_id": member.member_id, "group_instance_id": member.group_instance_id}
+        yield Change("Group", body.group_id, codes[position], details)
+
+
+def _commit_offsets(body: Any, response: Body, view: ClusterCache) -> _Changes:
+    by_id = any(hasattr(topic, "topic_id") for topic in body.topics)
+    codes = _partition_codes(response, "topics", "topic_id" if by_id else "name")
+    for topic in body.topics:
+        key = id_of(topic) if by_id else topic.name
+        rows = (
+            (p.partition_index, codes[key, p.partition_index], p.committed_offset) for p in topic.partitions
+        )
+        template = Change("Group", body.group_id, None, {"topic": name_of(view, topic) or str(key)})
+        yield from _by_result(template, "offsets", rows)
+
+
+def _delete_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _partition_codes(response, "topics", "name")
+    for topic in body.topics:
+        rows = ((p.partition_index, codes[topic.name, p.partition_index], None) for p in topic.partitions)
+        yield from _by_result(Change("Group", body.group_id, None, {"topic": topic.name}), "partitions", rows)
+
+
+def _alter_share_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _partition_codes(response, "responses", "topic_name")
+    for topic in body.topics:
+        name = topic.topic_name
+        rows = ((p.partition_index, codes[name, p.partition_index], p.start_offset) for p in topic.partitions)
+        yield from _by_result(Change("Group", body.group_id, None, {"topic": name}), "offsets", rows)
+
+
+def _delete_share_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    codes = _codes(response, "responses", "topic_name")
+    for topic in body.topics:
+        yield Change("Group", body.group_id, codes[topic.topic_name], {"topic": topic.topic_name})
+
+
+def _fence_producers(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    yield Change("TransactionalId", body.transactional_id, response.get("error_code"))
+
+
+def _write_markers(body: Any, response: Body, _: ClusterCache) -> _Changes:
+    for position, marker in enumerate(body.markers):
+        codes = _partition_codes(response and response["markers"][position], "topics", "name")
+        details = {
+            "producer_id": marker.producer_id,
+            "marker": "commit" if marker.transaction_result else "abort",
+        }
+        for topic in marker.topics:
+            rows = ((index, codes[topic.name, index], None) for index in topic.partition_indexes)
+            yield from _by_result(Change("Topic", topic.name, None, details), "partitions", rows)
+
+
+DESCRIBERS: Final[Mapping[ApiKey, Callable[[Any, Body, ClusterCache], _Changes]]] = {
+    ApiKey.CREATE_TOPICS: _create_topics,
+    ApiKey.DELETE_TOPICS: _delete_topics,
+    ApiKey.CREATE_PARTITIONS: _create_partitions,
+    ApiKey.DELETE_RECORDS: _delete_records,
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS: _reassign,
+    ApiKey.ALTER_REPLICA_LOG_DIRS: _alter_log_dirs,
+    ApiKey.ELECT_LEADERS: _elect_leaders,
+    ApiKey.ALTER_CONFIGS: _alter_configs,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: _alter_configs,
+    ApiKey.UPDATE_FEATURES: _update_features,
+    ApiKey.CREATE_ACLS: _create_acls,
+    ApiKey.DELETE_ACLS: _delete_acls,
+    ApiKey.ALTER_CLIENT_QUOTAS: _alter_quotas,
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: _alter_credentials,
+    ApiKey.DELETE_GROUPS: _delete_groups,
+    ApiKey.LEAVE_GROUP: _remove_members,
+    ApiKey.OFFSET_COMMIT: _commit_offsets,
+    ApiKey.OFFSET_DELETE: _delete_offsets,
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: _alter_share_offsets,
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: _delete_share_offsets,
+    ApiKey.INIT_PRODUCER_ID: _fence_producers,
+    ApiKey.WRITE_TXN_MARKERS: _write_markers,
+}
+"""The APIs that make administrative changes. Metadata records the topics that it auto-creates itself."""
