@@ -64,6 +64,7 @@ from strandline_operator.kubernetes.blueprint import (
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.exposure import withhold_endpoints
 from strandline_operator.kubernetes.objects import (
     children,
     credentials_secret,
@@ -244,6 +245,7 @@ class ResourceLoop:
         if is_restore_possible(cluster, state) or authorization_problems(blueprint, observed, state):
             return await self._restore_pass(blueprint, observed, state)
         desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
+        desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
         steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, cluster.uid)]
         blocked = [step for step in steps if isinstance(step, Blocked)]
         template = merged_template(blueprint)

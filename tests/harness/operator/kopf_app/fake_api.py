@@ -153,7 +153,10 @@ class FakeApi:
             version = content["metadata"].pop("resourceVersion", None)
             if old and version not in (None, old["metadata"]["resourceVersion"]):
                 raise ApiRejection(409, "Conflict", "the object has been modified")
-            return await self.put(path, _merged(old, content))
+            merged = _merged(old, content)
+            if content.get("kind") == "Service":
+                merged["spec"]["selector"] = content["spec"]["selector"]  # an atomic map
+            return await self.put(path, merged)
         old = self._found(path)
         if content_type.startswith("application/json-patch"):
             raise AssertionError("the cluster store has tests of its own")

@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import json
 
 import pytest
 from tests.harness import virtual_run
@@ -12,6 +13,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 from strandline_broker.cluster.kubernetes_api import Denied
 from strandline_operator.controller.conditions import conditions
 from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
+from strandline_operator.kubernetes.services import POD_NAME_LABEL
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
 ROUTES = f"/apis/{GATEWAY_API}/namespaces/shop/tlsroutes"
@@ -64,6 +66,50 @@ def test_routes_follow_the_brokers_and_the_listener():
             assert f"{SERVICES}/demo-broker-2-gw" not in b.api.objects
             await b.respec(listeners=[{"name": "PLAIN", "port": 9092}])
             await until(b, lambda: not hosts(b))
+
+    virtual_run.run(scenario())
+
+
+def test_a_new_load_balancer_reaches_only_brokers_that_require_authentication():
+    exposed = {
+        "name": "APP",
+        "port": 9092,
+        "type": "LoadBalancer",
+        "tls": {"secretName": "tls"},
+        "authentication": {"type": "scram-sha-512"},
+    }
+
+    async def restart(b, broker_id):
+        template, started = b.api.objects[ROOT]["spec"]["template"], pod(broker_id)
+        metadata = started["metadata"]
+        metadata["annotations"] = template["metadata"]["annotations"]
+        metadata["labels"] |= {**template["metadata"]["labels"], POD_NAME_LABEL: metadata["name"]}
+        await b.api.put(f"{PODS}/{metadata['name']}", started | {"spec": template["spec"]})
+
+    def reached(b, service):
+        selector = b.service(service)["spec"]["selector"].items()
+        pods = (obj["metadata"] for path, obj in b.api.objects.items() if path.startswith(PODS))
+        return sum(selector <= metadata["labels"].items() for metadata in pods)
+
+    async def scenario():
+        names = ("demo-bootstrap-app", "demo-broker-0-app", "demo-broker-1-app", "demo-bootstrap")
+        async with bench(listeners=[{"name": "APP", "port": 9092}]) as b:
+            await until(b, lambda: ROOT in b.api.objects)
+            await restart(b, 0)
+            await restart(b, 1)
+            await b.respec(listeners=[exposed])
+            await until(b, lambda: "there is no Secret tls" in str(b.conditions()))
+            assert [reached(b, name) for name in names] == [0, 0, 0, 2]
+            await add_certificate(b)
+            await until(b, lambda: '"tls"' in json.dumps(b.api.objects[ROOT]))
+            await restart(b, 1)
+            await until(b, lambda: [reached(b, name) for name in names] == [0, 0, 1, 2])
+            await restart(b, 0)
+            await until(b, lambda: [reached(b, name) for name in names] == [2, 1, 1, 2])
+            before = b.api.objects[ROOT]["spec"]["template"]
+            await b.respec(listeners=[exposed | {"authentication": {"type": "tls"}}])
+            await until(b, lambda: b.api.objects[ROOT]["spec"]["template"] != before)
+            assert [reached(b, name) for name in names] == [2, 1, 1, 2], "later restarts interrupt no client"
 
     virtual_run.run(scenario())
 

@@ -1,0 +1,62 @@
+"""Keeps a new external Service away from brokers that may still serve its port without authentication. Pure.
+
+One change of a Cluster can expose a listener and give it authentication. The Services would take effect at once, but each
+broker requires authentication only after its restart, which waits for a missing certificate without a time limit. A new
+Service therefore selects no pod until its brokers run the new configuration. It still gets its address, which the
+certificate may need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from strandline_broker.cluster.model import Object
+from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint
+from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
+from strandline_operator.kubernetes.plan import Key, key_of
+
+LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
+"""No pod has this label, so a Service that selects it has no endpoints."""
+
+
+def withhold_endpoints(
+    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object], pods: Collection[Object]
+) -> list[Object]:
+    """Return `desired`, in which the new external Services of outdated pods select nothing."""
+    (config,) = (_config_of(obj["spec"]["template"]) for obj in desired if obj["kind"] == "StatefulSet")
+    outdated = [pod for pod in pods if _config_of(pod) != config]
+    ports = {
+        listener.port
+        for listener in blueprint.listeners
+        if listener.external and listener.authentication != NO_AUTHENTICATION
+    }
+    internal = (blueprint.headless_service, blueprint.bootstrap_service)
+
+    def must_wait(obj: Object) -> bool:
+        if obj["kind"] != "Service" or obj["metadata"]["name"] in internal:
+            return False
+        existing = observed.get(key_of(obj))
+        if existing is not None and LABEL_AWAITING_RESTART not in (existing["spec"].get("selector") or {}):
+            return False  # A Service that already has clients is never interrupted.
+        port = obj["spec"]["ports"][0]["targetPort"]
+        return port in ports and any(_serves(pod, obj["spec"]["selector"], port) for pod in outdated)
+
+    return [_without_endpoints(obj) if must_wait(obj) else obj for obj in desired]
+
+
+def _config_of(pod: Object) -> str | None:
+    config: str | None = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_CONFIG)
+    return config
+
+
+def _serves(pod: Object, selector: Mapping[str, str], port: int) -> bool:
+    containers = (pod.get("spec") or {}).get("containers") or ()
+    return selector.items() <= pod["metadata"]["labels"].items() and any(
+        entry["containerPort"] == port for container in containers for entry in container.get("ports") or ()
+    )
+
+
+def _without_endpoints(service: Object) -> Object:
+    spec = service["spec"]
+    return {**service, "spec": {**spec, "selector": {**spec["selector"], LABEL_AWAITING_RESTART: "true"}}}
