@@ -4,15 +4,22 @@ import asyncio
 
 import pytest
 from tests.harness.in_process import eventually, now, run, until
-from tests.harness.points.cluster import SMALL_SEGMENTS, source
+from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
 from tests.harness.points.hazards import HAZARDS, numbers
-from tests.harness.txn.cluster import leader_of
+from tests.harness.trio import patch_spec
+from tests.harness.txn.cluster import delete, leader_of
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET
+from strandline_broker.cluster import restore_points
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_broker.problems import Tier
+from strandline_broker.server import registration
 from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Request, Step
+from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
+from strandline_operator.kopf_app.deletion import flush_before_deletion
 from strandline_tiered.keys import PointName
 from strandline_tiered.verify import Verifier
 
@@ -48,24 +55,20 @@ def test_a_large_object_is_cut_in_its_second_block_and_passes_a_deep_verificatio
 def test_points_begin_with_the_first_transaction(tmp_path):
     async def test():
         async with source(tmp_path, interval_s=None) as cluster:
-
-            async def status():
-                return (await cluster.store.get(CLUSTER, "test"))["status"].get("restorePoint", {})
-
             await cluster.create("t", config=SMALL_SEGMENTS)
             await cluster.write("t", *numbers(0, 10))
             await until(lambda: cluster.keys(".seg"))
             first = min(cluster.keys(".seg"))
             await cluster.delete_records("t", 8)
             await until(lambda: first not in cluster.memory.objects)
-            assert (cluster.keys("/points/"), await status()) == (set(), {})
+            assert (cluster.keys("/points/"), await cluster.status()) == (set(), {})
             assert b"strandline_restore_point" not in metrics(cluster)
             restored = await cluster.restore()
             assert "point" not in restored.status
-            assert any("never stored a restore point" in text for text in restored.status["warnings"])
+            assert any("has no restore point" in text for text in restored.status["warnings"])
 
             await cluster.producer()
-            shown = await eventually(status, lambda found: "time" in found)
+            shown = await eventually(cluster.status, lambda found: "time" in found)
             assert shown["message"] == f"if everything is lost now, a restore returns to {shown['time']}"
             await asyncio.sleep(3)
             age_s = cluster.state.age_ms(cluster.three.made.machines.clock.now_ms()) / 1000
@@ -146,6 +149,164 @@ def test_a_damaged_point_stalls_the_restore(suffix, tmp_path):
             assert status["phase"] == "Stalled"
             assert key in status["message"]
             assert (await cluster.restore(bucket, "Newest")).status["phase"] == "Completed"
+
+    run(test())
+
+
+async def damage_in(bucket):
+    findings = []
+    await Verifier(bucket, findings.append).run()
+    return [finding for finding in findings if finding.is_damage]
+
+
+async def restart(cluster, **settings):
+    """Restart the brokers one at a time."""
+    for broker_id in range(3):
+        await cluster.three.stop(broker_id)
+        await cluster.three.start(broker_id, **settings)
+
+
+@pytest.mark.parametrize(
+    ("suffix", "is_missing"),
+    [
+        (".point", False),
+        (".point", True),
+        (".part", False),
+        (".part", True),
+        (".manifest", False),
+        (".seg", True),
+    ],
+)
+def test_the_scrub_retracts_and_replaces_an_unusable_point(suffix, is_missing, tmp_path):
+    async def test():
+        async with source(tmp_path, tiering_scrub_interval_ms="2000") as cluster:
+            await cluster.create("t")
+            await cluster.write("t", b"0")
+            await cluster.take_point()
+            key = max(cluster.keys(suffix))
+            # From now on, only the point needs the partition's objects.
+            await cluster.delete_records("t", 1)
+            await asyncio.sleep(3)
+            await eventually(cluster.status, lambda found: "time" in found)
+
+            cluster.faulty.plan = Failing(".part")
+            intact = cluster.memory.objects.pop(key)
+            if not is_missing:
+                cluster.memory.objects[key] = intact[:-1] + b"?"
+            # Without the highest point, the bucket looks like that of a cluster that has stored none.
+            if (suffix, is_missing) != (".point", True):
+                (finding,) = await damage_in(cluster.memory)
+                assert "restore point" in finding.meaning
+            shown = await eventually(cluster.status, lambda found: "time" not in found)
+            assert shown["message"].startswith("there is no restore point")
+
+            cluster.faulty.plan = None
+            await eventually(cluster.status, lambda found: "time" in found)
+            assert cluster.writer.tiering.problems.repairs[Tier.BUCKET] == 1
+            assert "point" in (await cluster.restore()).status
+
+    run(test())
+
+
+def test_a_topic_that_is_purged_after_the_point_is_no_damage_but_limits_the_verdict(tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("kept", "t")
+            await patch_spec(cluster.store, TOPIC, "t", "deletionPolicy", "Delete")
+            await patch_spec(cluster.store, TOPIC, "t", "deletionGracePeriod", "0s")
+            await cluster.write("t", b"0")
+            await cluster.take_point()
+            await delete(cluster.three, "t")
+            await until(lambda: not cluster.keys(".seg"))
+            assert await damage_in(cluster.memory) == []
+            assert "except in 1 topic that did not come back" in (await cluster.restore()).status["message"]
+
+    run(test())
+
+
+@pytest.mark.parametrize("interval_ms", [1, 7 * 24 * 3_600_000])
+def test_a_changed_interval_applies_at_once_and_works_at_its_limits(interval_ms, tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("t")
+            await restart(cluster, tiering_restore_point_interval_ms=str(interval_ms))
+            await until(lambda: cluster.state.interval_ms == max(interval_ms, 1000))
+            producer = await cluster.producer()
+            await producer.send("t", b"0")
+            await producer.end()
+            point = await cluster.take_point()
+            assert point.expires_at_ms > point.taken_at_ms + 2 * interval_ms
+            assert (await cluster.restore()).values("t") == [b"0"]
+
+    run(test())
+
+
+def test_deletions_continue_if_attempts_follow_each_other_faster_than_the_watch(tmp_path, monkeypatch):
+    async def test():
+        async with source(tmp_path, interval_s=1) as cluster:
+            monkeypatch.setattr(PinKeeper, "_update", lambda _: asyncio.sleep(0))
+            await cluster.create("t")
+            await cluster.write("t", b"0")
+            await cluster.take_point()
+            await cluster.delete_records("t", 1)
+            await until(lambda: not cluster.keys(".seg"))
+
+    run(test())
+
+
+def test_one_rolled_back_broker_withdraws_the_point_at_once(tmp_path, monkeypatch):
+    async def test():
+        async with source(tmp_path) as cluster:
+            other = (cluster.writer.config.broker_id + 1) % 3
+            await cluster.three.stop(other)
+            monkeypatch.setattr(registration, "FORMAT_VERSION", 5)
+            await cluster.three.start(other)
+            await asyncio.sleep(2)
+            assert (cluster.state.protects, await cluster.status()) == (False, {})
+
+    run(test())
+
+
+def test_the_status_promises_no_point_that_no_broker_keeps(tmp_path, monkeypatch):
+    async def shows(cluster, text):
+        return await eventually(cluster.status, lambda found: text in found.get("message", ""))
+
+    async def test():
+        async with source(tmp_path, interval_s=2) as cluster:
+            await patch_spec(cluster.store, CLUSTER, "test", "bootstrap", {"fromBucket": "IfPresent"})
+            await shows(cluster, "only if you set spec.bootstrap.recoveryTarget to Point")
+
+            # From now on no broker acts as the writer.
+            monkeypatch.setattr(PointWriter, "_has_work", lambda _: False)
+            monkeypatch.setattr(restore_points, "MIN_LIFETIME_MS", 0)
+            assert "time" not in await shows(cluster, "has expired")
+            monkeypatch.setattr(registration, "FORMAT_VERSION", 5)
+            await restart(cluster)
+            await shows(cluster, "brokers of an earlier version do not keep the restore point")
+
+    run(test())
+
+
+def test_the_flush_of_a_deleted_cluster_stores_a_point(tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("t", "deleted")
+            producer = await cluster.producer()
+            await producer.send("t", b"0")
+            await producer.send("deleted", b"0")
+            await producer.end()
+            await patch_spec(cluster.store, TOPIC, "deleted", "deletionPolicy", "Delete")
+            await delete(cluster.three, "deleted")
+            before, began = max(cluster.keys(".point")), now()
+            uid = (await cluster.store.get(CLUSTER, "test"))["metadata"]["uid"]
+            finalizer = {"op": "add", "path": "/metadata/finalizers", "value": ["strandline.io/cluster"]}
+            await cluster.store.patch_if(CLUSTER, "test", uid=uid, tests=[], operations=[finalizer])
+            await cluster.three.made.stop_controller()
+            await cluster.store.delete_if(CLUSTER, "test", uid=uid)
+            assert (await flush_before_deletion(cluster.store, "test")).reason == "Flushed"
+            assert now() - began < 10
+            assert max(cluster.keys(".point")) > before
+            assert (await cluster.restore()).values("t") == [b"0"]
 
     run(test())
 

@@ -1,4 +1,4 @@
-"""Verifies that every object that a manifest references exists, is intact and matches its entry.
+"""Verifies that every object that a manifest or a restore point references exists, is intact and matches its entry.
 
 Verification is read-only and needs no broker, but may run while brokers do. If a leader publishes a newer manifest
 during the check, an apparent problem is checked again against that manifest.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 from uuid import UUID
@@ -32,12 +32,17 @@ from strandline_tiered.keys import (
     OffsetsName,
     PageName,
     PartitionKeys,
+    PointName,
     SegmentName,
+    TopicKeys,
     parse_partition_prefix,
+    points_prefix,
 )
 from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
+from strandline_tiered.newest_objects import load_newest_topic_manifest
 from strandline_tiered.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.restore_point import Point, load_newest_point, load_parts
 from strandline_tiered.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
 from strandline_tiered.workers import for_each
 
@@ -71,8 +76,9 @@ class Totals:
 
 @dataclass(slots=True)
 class _CheckResult:
-    """The result of checking one manifest."""
+    """The result of checking one manifest, without the parts in `skip`."""
 
+    skip: Collection[Name] = ()
     findings: list[Finding] = field(default_factory=list)
     referenced: set[Name] = field(default_factory=set)
     pages: int = 0
@@ -98,15 +104,19 @@ class Verifier:
         self._log_check = log_check
         self._at_once = at_once
         self._objects = asyncio.Semaphore(at_once)
+        self._cluster_ids: set[UUID] = set()
         self.totals = Totals()
 
     async def run(self, *, cluster_id: UUID | None = None, topic: str | None = None) -> Totals:
         """Check the given cluster or topic, or the whole bucket. Raises Rejected, Unavailable."""
         async with contextlib.aclosing(scan(self._store, cluster_id=cluster_id, topic=topic)) as listings:
             await for_each(listings, self._check, at_once=self._at_once)
+        for found_id in sorted(self._cluster_ids) if topic is None else ():
+            await self.check_point(found_id)
         return self.totals
 
     async def _check(self, listing: Listing) -> None:
+        self._cluster_ids.add(listing.keys.cluster_id)
         if isinstance(listing, TopicListing):
             await self._check_topic(listing)
         else:
@@ -115,6 +125,69 @@ class Verifier:
     def _record(self, finding: Finding) -> None:
         self.totals.damaged += finding.is_damage
         self._report(finding)
+
+    # -- restore points ------------------------------------------------------------------------------------------------
+
+    async def check_point(self, cluster_id: UUID) -> PointName | None:
+        """Check a cluster's highest point, its parts, and the objects that no newer manifest references.
+
+        Returns its name, or None if there is no readable point. Raises Rejected, Unavailable.
+        """
+        checked: PointName | None = None
+        findings: list[Finding] = []
+        for _ in range(_ATTEMPTS):
+            try:
+                point = await load_newest_point(self._store, cluster_id)
+            except FormatError as error:
+                self._record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
+                return None
+            # The objects of a point are deleted once a higher one is stored, so findings need a second look.
+            if point is None or point.name == checked:
+                break
+            checked, findings = point.name, await self._findings_of_point(cluster_id, point)
+            if not findings:
+                break
+        else:
+            findings = []
+        for finding in sorted(findings):
+            self._record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
+        return checked
+
+    async def _findings_of_point(self, cluster_id: UUID, point: Point) -> list[Finding]:
+        try:
+            cuts = (await load_parts(self._store, cluster_id, point)).cuts
+        except (FormatError, NoSuchObject) as error:
+            return [Finding(point.name.key(cluster_id), f"a part is missing or damaged: {error}")]
+        findings: list[Finding] = []
+
+        async def manifests() -> AsyncIterator[tuple[PartitionKeys, ManifestName]]:
+            for (topic_id, index), cut in cuts.items():
+                if cut.manifest is not None and topic_id in point.topics:
+                    topic = TopicKeys(cluster_id, point.topics[topic_id].name, topic_id)
+                    yield topic.partition(index), cut.manifest
+
+        async def check(named: tuple[PartitionKeys, ManifestName]) -> None:
+            findings.extend(await self._findings_of_named(*named))
+
+        await for_each(manifests(), check, at_once=self._at_once)
+        return findings
+
+    async def _findings_of_named(self, keys: PartitionKeys, name: ManifestName) -> list[Finding]:
+        """Check a manifest that a point names. The newest manifest and its objects have a check of their own."""
+        newest = await newest_manifest(self._store, keys)
+        if newest == name:
+            return []
+        shared: set[Name] = set()
+        with contextlib.suppress(FormatError, NoSuchObject):
+            if newest is not None:
+                shared = {part.name for part in (await read_manifest(self._store, keys, newest)).parts}
+        findings = (await self._check_manifest(keys, name, skip=shared)).findings
+        with contextlib.suppress(FormatError):
+            topic_keys = TopicKeys(keys.cluster_id, keys.topic, keys.topic_id)
+            topic = await load_newest_topic_manifest(self._store, topic_keys) if findings else None
+            if topic is not None and topic.deleted_at_ms is not None:
+                return []  # A purge does not wait for the next point.
+        return findings
 
     # -- topics --------------------------------------------------------------------------------------------------------
 
@@ -162,8 +235,10 @@ class Verifier:
         if not any(finding.is_damage for finding in result.findings):
             self._report_unreferenced(listing, result.referenced)
 
-    async def _check_manifest(self, keys: PartitionKeys, name: ManifestName) -> _CheckResult:
-        result = _CheckResult()
+    async def _check_manifest(
+        self, keys: PartitionKeys, name: ManifestName, *, skip: Collection[Name] = ()
+    ) -> _CheckResult:
+        result = _CheckResult(skip=skip)
         key = keys.key(name)
         try:
             manifest = await read_manifest(self._store, keys, name)
@@ -187,6 +262,8 @@ class Verifier:
         self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult
     ) -> AsyncIterator[Entry]:
         for part in manifest.parts:
+            if part.name in result.skip:
+                continue
             result.referenced.add(part.name)
             if isinstance(part, Entry):
                 yield part

@@ -13,6 +13,13 @@ from strandline_broker.cluster.flush import parse_annotation
 from strandline_broker.cluster.model import ClusterState
 
 MAX_UNCOVERED_TEXTS: Final = 10
+LIFETIME_INTERVALS: Final = 3
+MIN_LIFETIME_MS: Final = 3_600_000
+
+
+def lifetime_ms(interval_ms: int) -> int:
+    """Return how long a point may remain the newest before it is withdrawn."""
+    return max(LIFETIME_INTERVALS * interval_ms, MIN_LIFETIME_MS)
 
 
 class PointState(NamedTuple):
@@ -20,8 +27,8 @@ class PointState(NamedTuple):
 
     - `epoch`: the epoch of the last writer. A writer of a lower epoch must not change the annotation.
     - `protects`: whether deletions wait for a point. It is false if there is no point, or only a withdrawn one.
-    - `interval_ms`: 0 if points are off. `since_ms` is when they were turned on.
-    - `name`, `taken_at_ms`: the newest point. They are empty if there is none, or if it was withdrawn.
+    - `interval_ms`: the interval of the newest point, or 0 if points are off. `since_ms` is when they were turned on.
+    - `name`, `taken_at_ms`: the newest point. They are empty if there is none, or if it is withdrawn or damaged.
     - `uncovered_count`: the partitions that it does not cover, except those that opted out. `uncovered` describes them.
     - `problem`: why the last attempts have failed.
     """
@@ -39,6 +46,10 @@ class PointState(NamedTuple):
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest point, or how long points have been on if there is none."""
         return max(0, now_ms - (self.taken_at_ms or self.since_ms))
+
+    def is_expired(self, now_ms: int) -> bool:
+        """Whether the newest point should have been replaced or withdrawn by now."""
+        return self.age_ms(now_ms) > lifetime_ms(self.interval_ms)
 
 
 @lru_cache(maxsize=16)

@@ -105,9 +105,9 @@ def verify(
 ) -> None:
     """Check that all objects that manifests refer to exist and are intact. Exits with 1 if any is damaged.
 
-    Every manifest, page, topic manifest and snapshot of group offsets is read. For segments, only the size and footer are
-    checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders upload segments
-    before publishing them. It is safe to run this while brokers are running.
+    Every manifest, page, topic manifest, snapshot of group offsets and restore point is read. For segments, only the size
+    and footer are checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders
+    upload segments before publishing them. It is safe to run this while brokers are running.
     """
     from strandline_broker.tiering.batch_check import BatchCheck
     from strandline_tiered.verify import Verifier

@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from strandline_broker.cluster.flush import describe
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cli.output import plural
 from strandline_cli.restore.target import SourceState
 from strandline_operator.controller.conditions import first_names
@@ -20,6 +21,10 @@ class PointReport:
     """The point that a restore of `source_id` returned to. `restored` has the ids of the restored topics."""
 
     def __init__(self, point: Point, state: SourceState, restored: Collection[UUID], source_id: UUID) -> None:
+        self._absent_count = sum(
+            topic_id not in restored and topic.name not in INTERNAL_TOPICS
+            for topic_id, topic in point.topics.items()
+        )
         self._time = format_time(point.taken_at_ms)
         self._source_id = source_id
         self._left_behind = sum(state.left_behind.get(topic_id, 0) for topic_id in restored)
@@ -42,8 +47,15 @@ class PointReport:
     @property
     def verdict(self) -> str:
         """One sentence, without its period, about the state that came back."""
-        count = self._uncovered_count
-        exception = f", except in {plural(count, 'partition')} that the point does not cover" if count else ""
+        exceptions = [
+            f"{plural(count, noun)} that {what}"
+            for count, noun, what in (
+                (self._uncovered_count, "partition", "the point does not cover"),
+                (self._absent_count, "topic", "did not come back"),
+            )
+            if count
+        ]
+        exception = f", except in {' and '.join(exceptions)}" if exceptions else ""
         return (
             f"The cluster returns to {self._time}, the time of its last restore point. Transactions are whole and match "
             f"the committed offsets{exception}"

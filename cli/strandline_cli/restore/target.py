@@ -66,7 +66,7 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
         raise unusable(damage)
     if point is None:
         return SourceState(
-            newest, newest, warning="the source never stored a restore point, so all uploads are restored"
+            newest, newest, warning="the source has no restore point, so all uploads are restored"
         )
     if obstacle := _obstacle(point, newest):
         raise unusable(obstacle)

@@ -367,7 +367,7 @@ def _decide_cluster_status(
     slices = (part for sets in world.sets for part in sets.slices)
     if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
         status["flush"] = flush.to_object()
-    if (point := point_status(world.state)) is not None:
+    if (point := point_status(world)) is not None:
         status["restorePoint"] = point
     if status != world.cluster.status:
         cluster = world.cluster

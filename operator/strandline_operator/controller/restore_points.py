@@ -4,25 +4,43 @@ from __future__ import annotations
 
 from typing import Any
 
-from strandline_broker.cluster.model import ClusterState
+from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.cluster.restore_points import points_of
+from strandline_broker.cluster.restore_status import NEVER, BootstrapSpec, RecoveryTarget
 from strandline_operator.controller.conditions import plural
+from strandline_operator.controller.world import World
 from strandline_operator.validation.quantity import format_time
 
 
-def point_status(state: ClusterState | None) -> dict[str, Any] | None:
+def point_status(world: World) -> dict[str, Any] | None:
     """Return `Cluster.status.restorePoint`, or None if points are off."""
-    points = points_of(state)
+    points = points_of(world.state)
     if not points.interval_ms:
         return None
     status: dict[str, Any] = {"intervalSeconds": -(-points.interval_ms // 1000)}
-    message = "there is no restore point, so a restore may split transactions"
-    if points.taken_at_ms:
+    if obstacle := _obstacle(world):
+        message = f"{obstacle}, so a restore may split transactions"
+    else:
         status["time"] = format_time(points.taken_at_ms)
         message = f"if everything is lost now, a restore returns to {status['time']}"
-    if points.uncovered_count:
-        status |= {"uncoveredCount": points.uncovered_count, "uncovered": list(points.uncovered)}
-        message += f"; the point does not cover {plural(points.uncovered_count, 'partition')}"
+        bootstrap = BootstrapSpec.of(world.cluster.spec if world.cluster else {})
+        if bootstrap.from_bucket != NEVER and bootstrap.recovery_target is not RecoveryTarget.POINT:
+            message += ", but only if you set spec.bootstrap.recoveryTarget to Point"
+        if points.uncovered_count:
+            status |= {"uncoveredCount": points.uncovered_count, "uncovered": list(points.uncovered)}
+            message += f"; the point does not cover {plural(points.uncovered_count, 'partition')}"
     if points.problem:
         message += f"; no new point can be taken: {points.problem}"
     return status | {"message": message}
+
+
+def _obstacle(world: World) -> str:
+    """Return why no point can be promised, or an empty string. No broker may be left that could withdraw the point."""
+    points = points_of(world.state)
+    if not points.taken_at_ms:
+        return "there is no restore point"
+    if world.leases and world.format_version < FORMAT_6:
+        return "brokers of an earlier version do not keep the restore point"
+    if points.is_expired(world.now_ms):
+        return f"the restore point of {format_time(points.taken_at_ms)} has expired"
+    return ""

@@ -20,7 +20,7 @@ from tests.simulation.combined.history import read_committed
 from tests.simulation.mutant import patched
 
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import ACCESS_RULES
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER
 from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.tiering.points.messages import Links
@@ -61,6 +61,9 @@ class Source:
     def writer(self):
         """The broker that takes the points."""
         return next((b for b in self.three.brokers.values() if b.keeper.record.epoch is not None), None)
+
+    async def status(self):
+        return (await self.store.get(CLUSTER, "test"))["status"].get("restorePoint", {})
 
     def once_before(self, wanted_step, action):
         """Run `action` before the next request of a step. The requests to all brokers wait for it."""

@@ -20,6 +20,7 @@ from tests.harness.trio import patch_spec
 from tests.harness.txn.cluster import create, delete, leader_of
 from tests.simulation.mutant import patched
 
+from strandline_broker.cluster import restore_points
 from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -31,8 +32,8 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.patches import patch_partitions
 from strandline_broker.log.spares import Spares
 from strandline_broker.security.acl import AclRule
-from strandline_broker.tiering.points import writer
 from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.points.writer import PointWriter
 from strandline_operator.controller.flush import request_flush
 from strandline_tiered.keys import points_prefix
 
@@ -335,7 +336,7 @@ async def one_tenant_in_trouble(directory):
 
 
 async def no_point_for_a_long_time(directory):
-    with patched([(writer, "MIN_LIFETIME_MS", 0)]):
+    with patched([(restore_points, "MIN_LIFETIME_MS", 0)]):
         async with source(directory, interval_s=3) as cluster:
             await cluster.create("t")
             await cluster.write("t", b"0")
@@ -442,7 +443,7 @@ async def source_moves_on_during_the_copy(directory):
 
 async def rolled_back_brokers(deletes, directory):
     """Brokers of an earlier version take no points, and delete without waiting."""
-    with patched([(writer, "MIN_LIFETIME_MS", 0)]):
+    with patched([(restore_points, "MIN_LIFETIME_MS", 0)]):
         async with source(directory, interval_s=2, tiering_max_unuploaded_age_ms="1000") as cluster:
             await cluster.create("t")
             await cluster.write("t", b"0")
@@ -495,8 +496,10 @@ async def repaired_object(directory):
         await cluster.create("table", config=COMPACTED)
         await cluster.write("table", b"0", key=b"k")
         point = await cluster.take_point()
-        await cluster.memory.delete(list(cluster.keys(".seg")))
-        await until(lambda: cluster.state.name > point.name)
+        # The repair itself must request the point, because the point's own scrub may be hours away.
+        with patched([(PointWriter, "verify", lambda _: asyncio.sleep(0))]):
+            await cluster.memory.delete(list(cluster.keys(".seg")))
+            await until(lambda: cluster.state.name > point.name)
         assert (await cluster.restore()).values("table") == [b"0"]
 
 

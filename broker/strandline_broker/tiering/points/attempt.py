@@ -44,23 +44,25 @@ class Attempt:
         links: Links,
         view: ClusterView,
         *,
+        previous: PointName,
         known_topics: Mapping[UUID, PointTopic],
         may_omit: Collection[PartitionId] | None,
     ) -> None:
-        """`known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
+        """`previous` is the highest stored point.
 
+        `known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
         `may_omit` are the partitions that may be uncovered, or None if any may.
         """
         self._name = name
+        self._previous = previous
         self._links = links
         self._view = view
         self._may_omit = may_omit
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
         self._roles = self._read_view()
-        self.brokers = tuple(
-            sorted({role.leader for role in self._roles.values() if role.uploads} - {NO_LEADER})
-        )
+        # A topic that opted out may have older objects, whose deletion also waits for its leader's Prepare.
+        self.brokers = tuple(sorted({role.leader for role in self._roles.values()} - {NO_LEADER}))
 
     async def run(self, interval_ms: int) -> None:
         """Run all steps. Raises AttemptError, after it has told the brokers to abandon the attempt."""
@@ -112,7 +114,7 @@ class Attempt:
         self._omit(omitted)
         await self._exchange(
             {
-                broker_id: Request(Step.PREPARE, self._name, own, interval_ms)
+                broker_id: Request(Step.PREPARE, self._name, own, interval_ms, self._previous)
                 for broker_id, own in assigned.items()
             }
         )

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 LEADER_CHANGED = "the leader changed"
 NOT_SERVING = "the leader is not serving"
 BLOCKED_SHARE = 0.25
-"""A partition whose upload is blocked after this share of the interval is left uncovered."""
+MAX_BLOCKED_S = 900.0
+"""A partition is left uncovered if its upload is blocked after this share of the interval, or after this time."""
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""
 POLL_INTERVAL_S = 0.2
@@ -78,7 +79,7 @@ class PartitionCuts:
             for key, archiver in list(self._frozen.items()):
                 now = self._clock.monotonic()
                 problem = self._advance(key, archiver)
-                if problem and now > began + interval_s * BLOCKED_SHARE:
+                if problem and now > began + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
                     self._leave_uncovered(key, problem)
                 elif key in self._frozen and now > began + max(interval_s, MIN_UPLOAD_LIMIT_S):
                     self._leave_uncovered(key, "the upload took too long")

@@ -45,10 +45,14 @@ class PinKeeper:
         if change.kind == CLUSTER_STATE:
             self._changed.set()
 
-    def mark(self, attempt: PointName) -> None:
-        """Mark the objects that are condemned now. They become deletable when the point of `attempt` is stored."""
+    def mark(self, attempt: PointName, stored: PointName) -> None:
+        """Mark the objects that are condemned now. They become deletable when the point of `attempt` is stored.
+
+        The previous point is `stored`. If attempts follow each other without a pause, the view learns that too late.
+        """
         for archiver in self._tiering.all_archivers():
-            archiver.set_pins(archiver.pins.with_attempt(attempt, archiver.state.condemned))
+            pins = archiver.pins.with_point(stored)
+            archiver.set_pins(pins.with_attempt(attempt, archiver.state.condemned))
         self._changed.set()
 
     async def run(self) -> None:

@@ -43,12 +43,16 @@ class Step(StrEnum):
 
 
 class Request(NamedTuple):
-    """A step of the attempt `name`. Prepare also has the leader epoch of each `assigned` partition, and the interval."""
+    """A step of the attempt `name`.
+
+    Prepare also has the leader epoch of each `assigned` partition, the interval, and the highest `stored` point.
+    """
 
     step: Step
     name: PointName
     assigned: Mapping[PartitionId, int] = MappingProxyType({})
     interval_ms: int = 0
+    stored: PointName = PointName(0, 0)
 
     def encode(self) -> bytes:
         """Return the request's body."""
@@ -56,7 +60,13 @@ class Request(NamedTuple):
         for (topic_id, index), leader_epoch in self.assigned.items():
             topics.setdefault(str(topic_id), []).append((index, leader_epoch))
         return orjson.dumps(
-            {"step": self.step, "name": list(self.name), "assigned": topics, "intervalMs": self.interval_ms}
+            {
+                "step": self.step,
+                "name": list(self.name),
+                "assigned": topics,
+                "intervalMs": self.interval_ms,
+                "stored": list(self.stored),
+            }
         )
 
     @classmethod
@@ -68,8 +78,8 @@ class Request(NamedTuple):
             for text, rows in fields["assigned"].items():
                 topic_id = UUID(text)
                 assigned |= {(topic_id, int(index)): int(leader_epoch) for index, leader_epoch in rows}
-            name = PointName(*map(int, fields["name"]))
-            return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]))
+            name, stored = (PointName(*map(int, fields[key])) for key in ("name", "stored"))
+            return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]), stored)
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point request: {error!r}") from error
 

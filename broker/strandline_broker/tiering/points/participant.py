@@ -142,7 +142,7 @@ class Participant:
         return Response()
 
     def _prepare(self, attempt: _Attempt, request: Request) -> None:
-        self._pins.mark(attempt.name)
+        self._pins.mark(attempt.name, request.stored)
         active: list[Slot[Any]] = [*self._offset_slots(), *self._transactions.active_slots()]
         slots = {(UUID(bytes=slot.partition.topic_id), slot.partition.index): slot for slot in active}
         for key, leader_epoch in request.assigned.items():

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import logging
 import struct
 from functools import partial
 from typing import TYPE_CHECKING
@@ -17,6 +19,7 @@ from strandline_broker.tiering.points.messages import Links, Request, Response, 
 from strandline_broker.tiering.points.participant import Participant
 from strandline_broker.tiering.points.writer import PointWriter
 from strandline_tiered.keys import PointName
+from strandline_tiered.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     import random
@@ -32,6 +35,8 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_broker.tiering.points.messages import Connect
     from strandline_broker.wire.apis import RequestHeader
+
+logger = logging.getLogger(__name__)
 
 RENEWAL_INTERVAL_S = 5.0
 """Repairs cause at most one point per broker in this time."""
@@ -61,6 +66,7 @@ class RestorePoints:
         self._view = view
         self._tasks = tasks
         self._open_links = partial(Links, config.broker_id, self._serve, connect)
+        self._scrub_interval_s = config.tiering_scrub_interval_ms / 1000
         self._reported_repairs = 0
         self._pins = PinKeeper(tiering, view, store)
         self.participant = Participant(
@@ -87,6 +93,7 @@ class RestorePoints:
         """Start the background work, which runs until the broker's tasks are cancelled."""
         self._tasks.keep(self._pins.run)
         self._tasks.keep(self.writer.run)
+        self._tasks.keep(self._scrub_points)
         self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
 
     def handle(self, header: RequestHeader, frame: memoryview) -> Pending:
@@ -105,6 +112,14 @@ class RestorePoints:
             return await self.participant.serve(request)
         self.writer.request()
         return Response()
+
+    async def _scrub_points(self) -> None:
+        while True:
+            await asyncio.sleep(self._scrub_interval_s)
+            try:
+                await self.writer.verify()
+            except ObjectStoreError as error:
+                logger.warning("the scrub cannot read the restore point: %s", error)
 
     async def _renew_after_repairs(self) -> None:
         """Request a point after a repair in the bucket, because the newest point may name the lost object."""

@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.flush import MAX_PROBLEM_LENGTH, to_annotation
 from strandline_broker.cluster.formats import FORMAT_6
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORE_POINT,
     CLUSTER_STATE,
+    LEASE,
     ClusterState,
     PartitionSet,
     cluster_state_name,
@@ -25,9 +26,11 @@ from strandline_broker.cluster.patches import swap_annotation
 from strandline_broker.cluster.restore_points import (
     MAX_UNCOVERED_TEXTS,
     PointState,
+    lifetime_ms,
     points_of,
 )
 from strandline_broker.cluster.store import StoreError, retry_on_conflict
+from strandline_broker.problems import Tier
 from strandline_broker.tiering.points.attempt import Attempt, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
@@ -41,6 +44,7 @@ from strandline_tiered.restore_point import (
     encode_point,
     load_newest_point,
 )
+from strandline_tiered.verify import Finding, Verifier
 
 if TYPE_CHECKING:
     import random
@@ -67,8 +71,7 @@ RETRY_SHARE = 0.1
 """The longest pause before a failed attempt is repeated, as a share of the interval."""
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_FAILURES = 3
-LIFETIME_INTERVALS = 3
-MIN_LIFETIME_MS = 3_600_000
+_NO_POINT: dict[str, Any] = {"name": (), "taken_at_ms": 0, "uncovered_count": 0, "uncovered": ()}
 _FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
 
 
@@ -102,11 +105,19 @@ class PointWriter:
         # The attempts that have failed since the last point, and those of them that lacked only some partitions.
         self._failures = self._setbacks = 0
         self._problem = ""
+        # Why the last point was unusable, until a new one replaces it.
+        self._damage = ""
+        # The interval that applied at the last turn.
+        self._turn_interval_ms = 0
         # The topics of which a PartitionSet has disappeared although they were not deleted.
         self._vanished: dict[UUID, PointTopic] = {}
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
+        # A broker that was rolled back deletes without waiting, so the point must be withdrawn at once.
+        if change.kind == LEASE and self._turn_interval_ms and not self.interval_ms:
+            self._turn_interval_ms = 0
+            self.request()
         old = change.old
         if isinstance(old, PartitionSet) and change.new is None and not old.deleting:
             count = old.first_partition + len(old.partitions)
@@ -164,8 +175,9 @@ class PointWriter:
         while True:
             await self._view.wait_until(lambda _: self._has_work())
             epoch, points = self._epoch(), points_of(self._view.state)
-            pause_s = 0.0
-            if points.taken_at_ms:
+            pause_s, self._turn_interval_ms = 0.0, self.interval_ms
+            # A point expires by its own interval, so a changed setting needs a new point.
+            if points.taken_at_ms and points.interval_ms == self.interval_ms:
                 pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
             await self._pause(pause_s)
             while epoch is not None and epoch == self._epoch() and self._has_work():
@@ -180,6 +192,7 @@ class PointWriter:
     async def _take_turn(self, epoch: int) -> float:
         """Take or withdraw a point, and return the time until the next turn."""
         began, interval_ms = self._clock.monotonic(), self.interval_ms
+        self._turn_interval_ms = interval_ms
         longest_s = min(interval_ms / 1000 * RETRY_SHARE or LONGEST_RETRY_S, LONGEST_RETRY_S)
         try:
             if interval_ms:
@@ -212,8 +225,7 @@ class PointWriter:
             return
         self._problem = problem
         points = await self._annotate(epoch, problem=problem)
-        is_expired = points.age_ms(self._clock.now_ms()) > _lifetime_ms(points.interval_ms)
-        if points.protects and is_expired and not self._is_terminating:
+        if points.protects and points.is_expired(self._clock.now_ms()) and not self._is_terminating:
             await self._withdraw(epoch, f"no newer point could be taken: {problem}")
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
@@ -221,7 +233,8 @@ class PointWriter:
         previous = await self._load_previous(name)
         points = points_of(self._view.state)
         since_ms = points.since_ms if points.interval_ms else self._clock.now_ms()
-        await self._annotate(epoch, protects=True, interval_ms=interval_ms, since_ms=since_ms)
+        shown_ms = points.interval_ms if points.taken_at_ms else interval_ms
+        await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
         is_strict = self._setbacks < MAX_SETBACKS or self._is_terminating
         taken_at_ms = self._clock.now_ms()
         with contextlib.closing(self._open_links()) as links:
@@ -229,6 +242,7 @@ class PointWriter:
                 name,
                 links,
                 self._view,
+                previous=previous.name,
                 known_topics={**self._vanished, **previous.topics},
                 may_omit=previous.uncovered if is_strict else None,
             )
@@ -236,13 +250,14 @@ class PointWriter:
             if epoch != self._epoch():
                 raise AttemptError("another broker takes the points now")
             await attempt.run(interval_ms)
-        expires_at_ms = taken_at_ms + _lifetime_ms(interval_ms)
+        expires_at_ms = taken_at_ms + lifetime_ms(interval_ms)
         await self._put(
             Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
         )
         uncovered = attempt.describe(attempt.uncovered)
         await self._annotate(
             epoch,
+            interval_ms=interval_ms,
             name=tuple(name),
             taken_at_ms=taken_at_ms,
             uncovered_count=sum(
@@ -252,6 +267,7 @@ class PointWriter:
             problem="",
         )
         self._stored_sequence = name.sequence
+        self._note_repair()
         if uncovered:
             logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
         await self._collect(name)
@@ -261,11 +277,41 @@ class PointWriter:
         name = self._next_name(epoch)
         await self._load_previous(name)
         await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
-        await self._annotate(
-            epoch, protects=False, name=(), taken_at_ms=0, uncovered_count=0, uncovered=(), **changes
-        )
+        await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
         logger.warning("the restore point is withdrawn, because %s", reason)
         await self._collect(name)
+
+    async def verify(self) -> None:
+        """Replace the announced point if a restore could not use it. Raises ObjectStoreError."""
+        epoch, announced = self._epoch(), points_of(self._view.state).name
+        if epoch is None or not announced:
+            return
+        findings: list[Finding] = []
+        found = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
+        damage = f"{findings[0].key}: {findings[0].meaning}" if findings else self._loss_of(announced, found)
+        if damage:
+            self.request()
+            with contextlib.suppress(*_FAILURES):  # The next scrub repeats this.
+                await self._retract(epoch, announced, damage)
+
+    def _loss_of(self, announced: tuple[int, ...], found: PointName | None) -> str:
+        """Return a clause if the highest point in the bucket is below the announced one, or an empty string."""
+        if not announced or (found is not None and found >= announced):
+            return ""
+        return f"{PointName(*announced).key(self._tiering.cluster_id)} is missing from the bucket"
+
+    async def _retract(self, epoch: int, announced: tuple[int, ...], damage: str) -> None:
+        """Stop announcing an unusable point, so that the status promises nothing until a new one is stored."""
+        logger.error("replacing the restore point, because %s", damage)
+        self._damage = damage
+        await self._annotate(epoch, if_name=announced, **_NO_POINT)
+
+    def _note_repair(self) -> None:
+        topic = self._view.topic_by_name(CONSUMER_OFFSETS)
+        if self._damage and topic is not None:
+            what = f"replaced because {self._damage}"
+            self._tiering.problems.record_repair((topic.topic_id, 0), Tier.BUCKET, what)
+        self._damage = ""
 
     def _next_name(self, epoch: int) -> PointName:
         self._sequence += 1
@@ -273,13 +319,16 @@ class PointWriter:
 
     async def _load_previous(self, name: PointName) -> Point:
         """Return the highest point, or an empty one. This also keeps commits from being held while the bucket is down."""
+        announced = points_of(self._view.state).name
         try:
             previous = await load_newest_point(self._tiering.store, self._tiering.cluster_id)
+            damage = self._loss_of(announced, previous.name if previous else None)
         except UnsupportedVersion:
             raise
         except FormatError as error:
-            logger.error("replacing a damaged restore point: %s", error)
-            previous = None
+            previous, damage = None, f"it is damaged ({error})"
+        if damage and announced:
+            await self._retract(name.epoch, announced, damage)
         if previous is not None and previous.name >= name:
             raise AttemptError(
                 f"the bucket has a point of epoch {previous.name.epoch}, which outranks this broker's"
@@ -297,8 +346,13 @@ class PointWriter:
         except ObjectStoreError as error:
             logger.warning("cannot delete older restore points; the next point retries: %s", error)
 
-    async def _annotate(self, epoch: int, **changes: Any) -> PointState:
-        """Change fields of the annotation, and return it. Raises AttemptError if a successor has written it."""
+    async def _annotate(
+        self, epoch: int, *, if_name: tuple[int, ...] | None = None, **changes: Any
+    ) -> PointState:
+        """Change fields of the annotation, and return it. Raises AttemptError if a successor has written it.
+
+        With `if_name`, nothing changes unless that point is still the announced one.
+        """
 
         async def attempt() -> PointState:
             obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
@@ -306,15 +360,10 @@ class PointWriter:
             if former.epoch > epoch:
                 raise AttemptError("another broker takes the points now")
             points = former._replace(epoch=epoch, **changes)
-            if points != former:
+            if points != former and if_name in (None, former.name):
                 await swap_annotation(
                     self._store, CLUSTER_STATE, obj, ANNOTATION_RESTORE_POINT, to_annotation(points)
                 )
             return points
 
         return await retry_on_conflict(attempt)
-
-
-def _lifetime_ms(interval_ms: int) -> int:
-    """Return how long a point may remain the newest before it is withdrawn."""
-    return max(LIFETIME_INTERVALS * interval_ms, MIN_LIFETIME_MS)
