@@ -24,6 +24,7 @@ from strandline_tiered.manifest import Entry, PageRef
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
+    from tests.simulation.journal import Journal
     from tests.simulation.mutant import Patch
 
     from strandline_broker.log.log import Log
@@ -52,7 +53,8 @@ class _Misreads:
     Clients still get the intact bytes, so only the upload can spread the damage.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
         self.is_armed = False
         self._source: FileSource | None = None
         self._is_detected = False
@@ -71,6 +73,7 @@ class _Misreads:
             if source is None or file is not source._file or self._is_detected:
                 return data
             self._is_detected = True
+            self._journal.count("segments misread")
             return memoryview(_flipped(bytes(data), source._position + source.size - 1 - position))
 
         return [(FileSource, "read", misread), (scan, "_refill", misread_refill)]
@@ -85,7 +88,7 @@ def _flipped(data: bytes, position: int) -> bytes:
 class BucketDamage(Feature):
     """Damages one object at a time, and checks that it is replaced before any replica deletes its copy."""
 
-    counts = ("objects damaged", "uploads corrupted")
+    counts = ("objects damaged", "uploads corrupted", "segments misread")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -95,7 +98,7 @@ class BucketDamage(Feature):
         # The kind of each object that was damaged at rest, and the entries of the segments among them.
         self._kinds: dict[str, str] = {}
         self._entries: dict[str, Entry] = {}
-        self._misreads = _Misreads()
+        self._misreads = _Misreads(self.journal)
         kinds = {step.kind for step in world.schedule.steps}
         self._bucket.checks_checksums = not kinds & {"damage-object", "corrupt-upload"}
 

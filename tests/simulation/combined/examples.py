@@ -72,6 +72,7 @@ _GROUPS = fixed_schedule(
 _DAMAGE = fixed_schedule(
     step(1.0, "long-outage", how="disks-full"),
     step(2.0, "corrupt-upload", request="put segment"),
+    step(2.5, "misread-segment"),
     step(4.0, "flip-batches", topic=KEPT, seed=1, replicas=2, then=""),
     step(5.0, "damage-object", object="segment", vanishes=True),
     step(6.0, "flip-file", topic=KEPT, seed=1, kind="leader-epoch-checkpoint", then=""),

@@ -68,6 +68,7 @@ SCRUB_SETTINGS = {"log_scrub_interval_ms": "3000"}
 NOTICED_WITHIN_S = 14.0
 """An idle broker writes a checkpoint within 5 s, starts a trial write 2 s later, and gives it 5 s."""
 _POLL_S = 0.5
+_DAMAGE_COUNTS = ("batches damaged", "files damaged", "segments misread")
 _ABORTED_SIZE, _ABORTED_PRODUCER_ID = 34, range(2, 10)
 
 
@@ -143,7 +144,7 @@ class Volumes(Feature):
             if tier is Tier.VOLUME:
                 self.journal.count("volume repairs")
                 self.journal.event(f"repaired {what}")
-                if not self.journal.counts["batches damaged"] + self.journal.counts["files damaged"]:
+                if not any(self.journal.counts[name] for name in _DAMAGE_COUNTS):
                     self.journal.violation("repair without damage", what)
             record_repair(problems, partition, tier, what)
 
