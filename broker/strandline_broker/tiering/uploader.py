@@ -295,7 +295,9 @@ def producers_at(
     for segment in segments[
         max(bisect_right(segments, covered, key=lambda segment: segment.base_offset) - 1, 0) :
     ]:
-        for position, header in segment.headers():
+        # Deleting lost records is how an administrator unblocks the uploads.
+        is_deleted = all(damaged.end_offset <= log.start_offset for damaged in segment.damage)
+        for position, header in segment.intact_headers() if is_deleted else segment.headers():
             if covered <= header.base_offset < offset:
                 note_batch(producers, segment, position, header)
     producers.settle()
