@@ -88,6 +88,10 @@ test-kubernetes: $(STAMP) ## tests against a real API server [micromamba; or KUB
 test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or AWS_ENDPOINT_URL_S3 and AWS credentials]
 	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m pytest tests/s3 -m s3
 
+.PHONY: test-azure
+test-azure: $(STAMP) ## the object store and the restore of a lost cluster on Azurite [azurite-blob, from npm's azurite]
+	$(BIN)/python -m pytest tests/azure -m azure
+
 .PHONY: test-alerts
 test-alerts: $(STAMP) ## fire the shipped alerts in a real Prometheus, in five minutes [prometheus, promtool, cc]
 	$(BIN)/python -m pytest tests/alerts -m alerts

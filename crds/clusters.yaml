@@ -896,9 +896,38 @@ spec:
                       message: >-
                         prefix is immutable, because records are already stored under the old one; restore into a new
                         cluster instead
+                    - rule: >-
+                        (has(self.provider) ? self.provider : 'S3') == (has(oldSelf.provider) ? oldSelf.provider : 'S3')
+                      fieldPath: .provider
+                      reason: FieldValueInvalid
+                      message: >-
+                        provider is immutable, because records are already stored with the old one; restore into a new
+                        cluster instead
+                    - rule: has(self.account) == (has(self.provider) && self.provider == 'Azure')
+                      fieldPath: .account
+                      reason: FieldValueInvalid
+                      message: account is required with provider Azure, and is not allowed with other providers
                   properties:
+                    provider:
+                      description: >-
+                        S3 for AWS and S3-compatible servers, Azure for Azure Blob Storage, or GCS for Google Cloud
+                        Storage. Defaults to S3. Immutable.
+                      type: string
+                      enum: [S3, Azure, GCS]
+                      maxLength: 5
+                    account:
+                      description: Name of the Azure storage account. Immutable.
+                      type: string
+                      pattern: ^[a-z0-9]{3,24}$
+                      maxLength: 24
+                      x-kubernetes-validations:
+                        - rule: self == oldSelf
+                          reason: FieldValueInvalid
+                          message: >-
+                            account is immutable, because records are already stored in the old one; restore into a new
+                            cluster instead
                     bucket:
-                      description: Name of the bucket. Immutable.
+                      description: Name of the bucket or Azure container. Immutable.
                       type: string
                       pattern: ^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$
                       maxLength: 63
@@ -914,7 +943,7 @@ spec:
                       pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
                       maxLength: 512
                     endpointUrl:
-                      description: Address of an S3-compatible server; unset means AWS.
+                      description: Address of the bucket's server; unset means the provider's public cloud.
                       type: string
                       pattern: ^https?://
                       maxLength: 512
@@ -930,7 +959,7 @@ spec:
                       type: boolean
                     caBundle:
                       description: >-
-                        The CAs that sign the S3 server's certificate, in PEM form, in a Secret or a ConfigMap of this
+                        The CAs that sign the server's certificate, in PEM form, in a Secret or a ConfigMap of this
                         namespace. Defaults to the public CAs. Brokers reload a changed bundle.
                       type: object
                       x-kubernetes-validations:
@@ -957,8 +986,9 @@ spec:
                     credentialsSecret:
                       description: >-
                         Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN, or with a
-                        key named credentials in the format of ~/.aws/credentials. Brokers reload it when it changes. If
-                        unset, brokers use the pod's identity; see spec.serviceAccount.
+                        key named credentials in the format of ~/.aws/credentials. For Azure it holds
+                        AZURE_STORAGE_ACCOUNT_KEY, and for GCS GOOGLE_SERVICE_ACCOUNT_KEY. Brokers reload it when it
+                        changes. If unset, brokers use the pod's identity; see spec.serviceAccount.
                       type: object
                       required: [name]
                       properties:
@@ -1012,6 +1042,11 @@ spec:
                         Another bucket or prefix to restore from. It is only read, and its cluster may be running. On the
                         server of spec.tiering, omitted fields other than prefix have the values of spec.tiering.
                       type: object
+                      x-kubernetes-validations:
+                        - rule: "!has(self.provider) || has(self.account) == (self.provider == 'Azure')"
+                          fieldPath: .account
+                          reason: FieldValueInvalid
+                          message: source.account is required with provider Azure, and is not allowed with other providers
                       properties:
                         clusterRef:
                           description: >-
@@ -1030,8 +1065,18 @@ spec:
                               type: string
                               minLength: 1
                               maxLength: 63
+                        provider:
+                          description: Provider of the bucket. Defaults to that of spec.tiering.
+                          type: string
+                          enum: [S3, Azure, GCS]
+                          maxLength: 5
+                        account:
+                          description: Name of the Azure storage account.
+                          type: string
+                          pattern: ^[a-z0-9]{3,24}$
+                          maxLength: 24
                         bucket:
-                          description: Name of the bucket.
+                          description: Name of the bucket or Azure container.
                           type: string
                           pattern: ^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$
                           maxLength: 63
@@ -1041,7 +1086,7 @@ spec:
                           pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
                           maxLength: 512
                         endpointUrl:
-                          description: Address of an S3-compatible server; unset means AWS.
+                          description: Address of the bucket's server; unset means the provider's public cloud.
                           type: string
                           pattern: ^https?://
                           maxLength: 512
@@ -1057,7 +1102,7 @@ spec:
                           type: boolean
                         caBundle:
                           description: >-
-                            The CAs that sign the S3 server's certificate, in PEM form, in a Secret or a ConfigMap of this
+                            The CAs that sign the server's certificate, in PEM form, in a Secret or a ConfigMap of this
                             namespace. Defaults to the public CAs.
                           type: object
                           x-kubernetes-validations:

@@ -52,6 +52,9 @@ jobs:
           git clone --depth 1 --branch v2.15.0 https://github.com/confluentinc/confluent-kafka-python confluent-kafka-2.15.0
           git clone --depth 1 --branch v0.14.0 https://github.com/aio-libs/aiokafka aiokafka-0.14.0
           echo "CONFORMANCE_SOURCES=$PWD" >> "$GITHUB_ENV"
+      - name: Install Azurite
+        if: contains(matrix.command, 'azure')
+        run: npm install --global azurite@3
       - name: Run
         # Full volumes and network partitions need root.
         run: |

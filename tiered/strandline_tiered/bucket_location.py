@@ -11,13 +11,14 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-S3_SCHEME = "s3://"
+from strandline_tiered.bucket_url import is_bucket_url
+
 DIRECTORY_SCHEME = "dir:"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BucketLocation:
-    """`bucket` is `s3://NAME[/PREFIX]` or `dir:PATH`. Create it with `of`, so that equivalent spellings are equal.
+    """`bucket` is a URL (see `BucketUrl`) or `dir:PATH`. Create it with `of`, so that equivalent spellings are equal.
 
     A path keeps its symbolic links, because their targets may change while brokers run. Comparisons follow the links.
     """
@@ -27,8 +28,8 @@ class BucketLocation:
 
     @classmethod
     def of(cls, bucket: str, endpoint_url: str | None = None) -> BucketLocation:
-        """Return the location of an S3 bucket, or of a directory with or without `dir:`."""
-        if bucket.startswith(S3_SCHEME):
+        """Return the location of a bucket URL, or of a directory with or without `dir:`."""
+        if is_bucket_url(bucket):
             return cls(bucket.rstrip("/"), endpoint_url.rstrip("/") if endpoint_url else None)
         path = Path(bucket.removeprefix(DIRECTORY_SCHEME)).absolute()
         return cls(f"{DIRECTORY_SCHEME}{os.path.realpath(path) if '..' in path.parts else path}")
@@ -40,8 +41,8 @@ class BucketLocation:
 
     @property
     def directory(self) -> Path | None:
-        """The root directory of the bucket, or None for S3."""
-        return None if self.bucket.startswith(S3_SCHEME) else Path(self.name)
+        """The root directory of the bucket, or None for a bucket on a server."""
+        return None if is_bucket_url(self.bucket) else Path(self.name)
 
     def _identity(self) -> tuple[str, str | None]:
         return self.bucket if self.directory is None else os.path.realpath(self.directory), self.endpoint_url

@@ -1,7 +1,8 @@
 """The object store interface on which tiered storage is built.
 
-`DirectoryStore` is the default of `strandline dev`, and `S3Store` supports S3-compatible servers. `RetryingStore` and
-`CountingStore` wrap any store. `tests/harness/tiered/store_contract.py` tests every store, including the fakes.
+`DirectoryStore` is the default of `strandline dev`, and `S3Store` supports S3-compatible servers. `CloudStore`
+supports Azure Blob Storage and Google Cloud Storage. `RetryingStore` and `CountingStore` wrap any store.
+`tests/harness/tiered/store_contract.py` tests every store, including the fakes.
 
 A store guarantees only the following:
 

@@ -1,9 +1,10 @@
-"""Opens the bucket that a configuration names: a directory, or `s3://NAME[/PREFIX]`."""
+"""Opens the bucket that a configuration names: a directory, or a URL (see `BucketUrl`)."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
+from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import CountingStore, RequestCounts
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.long_keys import LongKeyStore
@@ -35,7 +36,7 @@ def open_bucket(
 ) -> OpenBucket:
     """Open a bucket without sending a request. Close it with `store.close()`. Raises ValueError for an invalid name.
 
-    All options except `retries` apply only to S3. See `S3Config`.
+    `region` and `path_style` apply only to S3, and a directory uses only `retries`. See `S3Config` and `CloudConfig`.
     """
     store: ObjectStore
     part_bytes = None
@@ -54,8 +55,15 @@ def open_bucket(
         )
         store = LongKeyStore(S3Store(config))
         part_bytes = config.part_bytes
+    elif is_bucket_url(bucket):
+        from strandline_tiered.cloud_client import CloudConfig
+        from strandline_tiered.cloud_store import CloudStore
+
+        cloud = CloudConfig(BucketUrl.parse(bucket), endpoint_url, ca_file, credentials_directory)
+        store = CloudStore(cloud)
+        part_bytes = cloud.part_bytes
     elif "://" in bucket or not bucket:
-        raise ValueError(f"{bucket!r} is neither a directory nor s3://NAME[/PREFIX]")
+        raise ValueError(f"{bucket!r} is neither a directory nor {URL_FORMS}")
     else:
         store = DirectoryStore(bucket)
     counting = CountingStore(store, part_bytes=part_bytes)

@@ -10,12 +10,15 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from strandline_broker.cluster.bucket_spec import provider_of
+
 ANNOTATION_RESTORE: Final = "strandline.io/restore"
 ANNOTATION_RESTORED_AT: Final = "strandline.io/restored-at"
 ANNOTATION_NEEDS_AUTHORIZATION: Final = "strandline.io/needs-authorization"
 """Set on the ClusterState by `tier restore`, which runs before the Cluster exists, if the source had authorization."""
 NEVER: Final = "Never"
 REQUIRED: Final = "Required"
+_SERVER_FIELDS: Final = ("provider", "account", "endpointUrl")
 _CONNECTION_FIELDS: Final = ("endpointUrl", "region", "pathStyle", "caBundle", "credentialsSecret")
 
 
@@ -89,8 +92,9 @@ class BootstrapSpec(NamedTuple):
         source = given.get("source")
         if source is not None:
             # The credentials of `spec.tiering` must never reach another server.
-            is_same_server = source.get("endpointUrl") in (None, tiering.get("endpointUrl"))
-            inherited = ("bucket", *(_CONNECTION_FIELDS if is_same_server else ()))
+            server = {**tiering, "provider": provider_of(tiering)}
+            is_same_server = all(source.get(name) in (None, server.get(name)) for name in _SERVER_FIELDS)
+            inherited = ("provider", "account", "bucket", *(_CONNECTION_FIELDS if is_same_server else ()))
             source = {**{name: tiering[name] for name in inherited if name in tiering}, **source}
         return cls(
             given.get("fromBucket", NEVER),

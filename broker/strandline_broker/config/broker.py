@@ -26,6 +26,7 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.net.limits import MAX_FRAME_BYTES_CEILING, Limits
 from strandline_broker.security.exchange import OAUTHBEARER
 from strandline_broker.txn.config import TransactionConfig
+from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import Prices
 
 INT_MAX = (1 << 31) - 1
@@ -40,7 +41,6 @@ _SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TC
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
 
 DIRECTORY_PREFIX = "dir:"
-S3_PREFIX = "s3://"
 
 # Kafka's class names for the two replica selectors that `replica_selector_class` accepts.
 LEADER_SELECTOR = "org.apache.kafka.common.replica.LeaderSelector"
@@ -100,11 +100,12 @@ class TieringConfig:
 
     tiering_bucket: str | None = key(
         None,
-        "Destination of sealed segments: `s3://NAME[/PREFIX]`, or `dir:PATH` for a directory that all brokers share. If "
-        "unset, all records stay on the brokers' volumes. Credentials come from `tiering_credentials_directory` or the "
-        "standard AWS sources.",
+        "Destination of sealed segments: `s3://NAME[/PREFIX]`, `gs://NAME[/PREFIX]`, `az://CONTAINER@ACCOUNT[/PREFIX]`, "
+        "or `dir:PATH` for a directory that all brokers share. If unset, all records stay on the brokers' volumes.",
     )
-    tiering_endpoint_url: str | None = key(None, "Address of an S3-compatible server; unset means AWS.")
+    tiering_endpoint_url: str | None = key(
+        None, "Address of the bucket's server; unset means the provider's public cloud."
+    )
     tiering_force_bucket: bool = key(
         default=False,
         doc="Start although this volume was used with another bucket, and `tiering_bucket` is unset or lacks that "
@@ -127,8 +128,9 @@ class TieringConfig:
     tiering_credentials_directory: str | None = key(
         None,
         "Directory with the files `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, for temporary keys, "
-        "`AWS_SESSION_TOKEN`, or with `credentials` in the format of `~/.aws/credentials`. Reloaded when the keys change "
-        "or are rejected. If unset, the standard AWS sources apply.",
+        "`AWS_SESSION_TOKEN`, or with `credentials` in the format of `~/.aws/credentials`. For Azure the file is "
+        "`AZURE_STORAGE_ACCOUNT_KEY`, and for Google `GOOGLE_SERVICE_ACCOUNT_KEY`. Reloaded when the keys change. If "
+        "unset, the provider's environment variables or the identity of the pod or machine apply.",
     )
     tiering_max_unuploaded_age_ms: int = key(
         600_000,
@@ -218,15 +220,19 @@ class TieringConfig:
         if bucket.startswith(DIRECTORY_PREFIX):
             if not path.strip():
                 raise ValueError("tiering_bucket: dir: needs a path, as in dir:/var/lib/strandline/bucket")
-        elif not bucket.startswith(S3_PREFIX) or not bucket.removeprefix(S3_PREFIX).strip("/"):
-            raise ValueError(f"tiering_bucket: {bucket!r} is neither s3://NAME[/PREFIX] nor dir:PATH")
-        if bucket.startswith(S3_PREFIX):
+        elif not is_bucket_url(bucket):
+            raise ValueError(f"tiering_bucket: {bucket!r} is neither dir:PATH nor {URL_FORMS}")
+        else:
+            try:
+                BucketUrl.parse(bucket)
+            except ValueError as error:
+                raise ValueError(f"tiering_bucket: {error}") from None
             return
         if self.tiering_endpoint_url is not None:
-            raise ValueError("tiering_endpoint_url: only an s3:// bucket has an endpoint")
+            raise ValueError("tiering_endpoint_url: only an s3://, gs:// or az:// bucket has an endpoint")
         for name in ("tiering_ca_file", "tiering_credentials_directory"):
             if getattr(self, name) is not None:
-                raise ValueError(f"{name}: only an s3:// bucket needs it")
+                raise ValueError(f"{name}: only an s3://, gs:// or az:// bucket needs it")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

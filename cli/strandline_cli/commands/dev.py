@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 
-from strandline_cli.dev.bucket import choose_bucket
+from strandline_cli.dev.bucket import choose_bucket, given_bucket
 from strandline_cli.dev.processes import (
     RESERVED_SETTINGS,
     BrokerProcess,
@@ -36,7 +36,7 @@ from strandline_cli.store.layout import (
     LayoutError,
     choose_ports,
 )
-from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
+from strandline_tiered.bucket_url import URL_FORMS
 
 _WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
 _PLAINTEXT = "PLAINTEXT://"
@@ -79,9 +79,9 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 )
 @click.option(
     "--bucket",
-    metavar="DIR|s3://NAME[/PREFIX]",
-    help="Bucket for sealed segments; default: the previous one, or bucket/ in a new --data-dir. A different one is "
-    "accepted if the bucket was moved there.",
+    metavar="DIR|URL",
+    help=f"Bucket for sealed segments: a directory, {URL_FORMS}; default: the previous one, or bucket/ in a new "
+    "--data-dir. A different one is accepted if the bucket was moved there.",
 )
 @click.option(
     "--force-bucket",
@@ -91,7 +91,8 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 @click.option(
     "--endpoint-url",
     metavar="URL",
-    help="URL of an S3-compatible server, for --bucket s3://... Set other S3 options with --config tiering_*.",
+    help="Address of the bucket's server, if it is not the provider's public cloud. "
+    "Set other options with --config tiering_*.",
 )
 @click.option("--advertise", metavar="HOST", help="Host to advertise to clients; default: --host.")
 @click.option(
@@ -145,7 +146,7 @@ def dev(
     directory deletes its objects, as GitOps pruning would; their deletionPolicy decides whether the records are deleted
     too. Use `strandline scale` to change the number of brokers while the cluster is running.
     """
-    given = _given_bucket(bucket, endpoint_url)
+    given = given_bucket(bucket, endpoint_url)
     _check_assignments(config)
     _check_listeners(listeners)
     plain_address, others = _split_plaintext(listeners)
@@ -219,14 +220,6 @@ def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
         return brokers
     _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
     return None
-
-
-def _given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
-    if endpoint_url is not None and not (bucket or "").startswith("s3://"):
-        raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
-    if bucket is not None and bucket.startswith(S3_SCHEME) and not bucket.removeprefix(S3_SCHEME).strip("/"):
-        raise click.UsageError(f"--bucket {bucket}: names no bucket")
-    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
 
 
 def _check_assignments(assignments: tuple[str, ...]) -> None:

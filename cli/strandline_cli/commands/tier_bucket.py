@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.dev.bucket import recorded_bucket
+from strandline_cli.dev.bucket import given_bucket, recorded_bucket
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
-from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
+from strandline_tiered.bucket_location import BucketLocation
+from strandline_tiered.bucket_url import URL_FORMS
 
 if TYPE_CHECKING:
     from strandline_tiered.object_store import ObjectStore
@@ -36,19 +37,9 @@ class BucketChoice:
     @property
     def location(self) -> BucketLocation:
         """The chosen bucket. Raises ClickException."""
-        bucket = self.bucket
-        if bucket is None:
-            return self._of_data_dir()
-        is_s3 = bucket.startswith(S3_SCHEME)
-        if is_s3 and not bucket.removeprefix(S3_SCHEME).strip("/"):
-            raise click.UsageError(f"--bucket {bucket}: names no bucket")
-        if self.endpoint_url is not None and not is_s3:
-            raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
-        return BucketLocation.of(bucket, self.endpoint_url)
+        return given_bucket(self.bucket, self.endpoint_url) or self._of_data_dir()
 
     def _of_data_dir(self) -> BucketLocation:
-        if self.endpoint_url is not None:
-            raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
         layout = DataDir(self.data_dir)
         try:
             return recorded_bucket(layout) or BucketLocation.of(str(layout.bucket_dir))
@@ -81,13 +72,13 @@ def bucket_options(command: Command) -> Command:
             "--credentials-directory",
             envvar="STRANDLINE_TIERING_CREDENTIALS_DIRECTORY",
             metavar="DIR",
-            help="Directory with the bucket's credentials, as mounted in brokers; default: the AWS environment or files.",
+            help="Directory with the bucket's credentials, as mounted in brokers; default: the provider's own sources.",
         ),
         click.option(
             "--ca-file",
             envvar="STRANDLINE_TIERING_CA_FILE",
             metavar="FILE",
-            help="CA certificates (PEM) for verifying the S3 server.",
+            help="CA certificates (PEM) for verifying the bucket's server.",
         ),
         click.option(
             "--path-style",
@@ -103,13 +94,13 @@ def bucket_options(command: Command) -> Command:
             "--endpoint-url",
             envvar="STRANDLINE_TIERING_ENDPOINT_URL",
             metavar="URL",
-            help="Address of an S3-compatible server, with --bucket s3://...",
+            help="Address of the bucket's server, if it is not the provider's public cloud.",
         ),
         click.option(
             "--bucket",
             envvar="STRANDLINE_TIERING_BUCKET",
-            metavar="DIR|s3://NAME[/PREFIX]",
-            help="Location of the bucket; default: the bucket of --data-dir.",
+            metavar="DIR|URL",
+            help=f"A directory, {URL_FORMS}; default: the bucket of --data-dir.",
         ),
         click.option(
             "--data-dir",

@@ -14,13 +14,27 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_broker.cluster.bucket_spec import url_of
 from strandline_cli.store.layout import DataDir, LayoutError
 from strandline_tiered.bucket_location import BucketLocation
+from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 
 if TYPE_CHECKING:
     from strandline_cli.dev.processes import Stored
 
 _FORCE = "--force-bucket starts anyway, without the records that are only in the former bucket"
+
+
+def given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
+    """Return the bucket that `--bucket` and `--endpoint-url` name, if any. Raises UsageError."""
+    if bucket is not None and is_bucket_url(bucket):
+        try:
+            BucketUrl.parse(bucket)
+        except ValueError as error:
+            raise click.UsageError(f"--bucket {error}") from error
+    elif endpoint_url is not None:
+        raise click.UsageError(f"--endpoint-url needs --bucket {URL_FORMS}")
+    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
 
 
 def recorded_bucket(layout: DataDir) -> BucketLocation | None:
@@ -104,12 +118,10 @@ def choose_bucket(
 
 
 def _bucket_in_spec(tiering: Mapping[str, str]) -> BucketLocation | None:
-    """Return the S3 bucket that the Cluster names. For a directory the Cluster has only a placeholder."""
+    """Return the bucket that the Cluster names. For a directory the Cluster has only a placeholder."""
     if tiering.get("bucket", "directory") == "directory":
         return None
-    return BucketLocation.of(
-        f"s3://{tiering['bucket']}/{tiering.get('prefix', '')}", tiering.get("endpointUrl")
-    )
+    return BucketLocation.of(url_of(tiering), tiering.get("endpointUrl"))
 
 
 def _check_move(

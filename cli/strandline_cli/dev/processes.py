@@ -31,7 +31,7 @@ from strandline_cli.store.layout import (
     LayoutError,
     choose_ports,
 )
-from strandline_tiered.bucket_location import S3_SCHEME
+from strandline_tiered.bucket_url import BucketUrl, is_bucket_url
 
 if TYPE_CHECKING:
     import asyncio
@@ -98,7 +98,7 @@ class DevOptions:
     ports: list[tuple[int, int]]
     racks: tuple[str, ...] = ()
     bucket: str = ""
-    """The brokers' `tiering_bucket` setting: `s3://NAME[/PREFIX]` or `dir:PATH`."""
+    """The brokers' `tiering_bucket` setting: a URL or `dir:PATH`."""
     endpoint_url: str | None = None
     cluster: str = CLUSTER_NAME
     kafka_host: str | None = None
@@ -111,11 +111,10 @@ class DevOptions:
     @property
     def tiering(self) -> dict[str, str]:
         """The Cluster's `spec.tiering`. A directory bucket has only a placeholder name."""
-        if not self.bucket.startswith(S3_SCHEME):
+        if not is_bucket_url(self.bucket):
             return {"bucket": "directory"}
-        name, _, prefix = self.bucket.removeprefix(S3_SCHEME).partition("/")
-        parts = {"bucket": name, "prefix": prefix.strip("/"), "endpointUrl": self.endpoint_url or ""}
-        return {key: value for key, value in parts.items() if value}
+        endpoint = {"endpointUrl": self.endpoint_url} if self.endpoint_url else {}
+        return BucketUrl.parse(self.bucket).to_spec() | endpoint
 
 
 def make_processes(options: DevOptions) -> list[BrokerProcess]:

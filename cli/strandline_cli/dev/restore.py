@@ -25,7 +25,7 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
             f"{volume} has the data of an earlier cluster, which may be newer than the bucket. Use a new --data-dir"
         )
 
-    def open_s3_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
+    def open_remote_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
         if options.bucket.startswith(DIRECTORY_SCHEME) and source["bucket"] == options.tiering["bucket"]:
             raise StalledError(
                 "InvalidSource", "this cluster's bucket is a directory, so set spec.bootstrap.source.bucket"
@@ -44,7 +44,7 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
     platform = Platform(
         store,
         bucket,
-        open_s3_source,
+        open_remote_source,
         now_ms=lambda: time.time_ns() // 1_000_000,
         has_authorizer=bool(settings.get("authorizer_class_name")),
     )

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from strandline_broker.cluster.bucket_spec import url_of
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, cluster_state_name
 from strandline_broker.cluster.restore_status import (
@@ -83,7 +84,7 @@ async def open_source(
 ) -> AsyncIterator[ObjectStore]:
     """Yield the bucket that `spec.bootstrap.source` names."""
     bucket = open_bucket(
-        f"s3://{source['bucket']}/{source.get('prefix', '')}".rstrip("/"),
+        url_of(source),
         endpoint_url=source.get("endpointUrl"),
         region=source.get("region"),
         path_style=source.get("pathStyle"),

@@ -23,6 +23,7 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
+from strandline_broker.cluster.bucket_spec import AZURE, S3, SECRET_KEYS, provider_of, url_of
 from strandline_broker.cluster.model import GROUP, Object, cluster_state_name
 from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.kubernetes.addresses import (
@@ -77,8 +78,7 @@ _TOKEN_BYTES: Final = 32
 
 ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
-# The keys of the bucket's Secret that are mounted; see `strandline_tiered.s3_client`.
-_BUCKET_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "credentials")
+LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
 USER_ID: Final = 10001
 DEFAULT_SIZE: Final = "10Gi"
 # Grace period after the leadership transfer, for in-flight responses, the last fsync and the last API server write.
@@ -178,18 +178,28 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
     tiering: Mapping[str, Any] = blueprint.cluster.spec.get("tiering") or {}
     if not tiering:
         return {}
-    prefix = tiering.get("prefix")
-    settings = {"tiering_bucket": f"s3://{tiering['bucket']}{f'/{prefix}' if prefix else ''}"}
+    settings = {"tiering_bucket": url_of(tiering)}
     for key, name in (("tiering_endpoint_url", "endpointUrl"), ("tiering_region", "region")):
         if tiering.get(name):
             settings[key] = tiering[name]
     if tiering.get("pathStyle") is not None:
         settings["tiering_path_style"] = "true" if tiering["pathStyle"] else "false"
-    if tiering.get("credentialsSecret") and blueprint.same_version:
+    if tiering.get("credentialsSecret") and _reads_key_files(blueprint):
         settings["tiering_credentials_directory"] = BUCKET_KEYS_DIRECTORY
     if tiering.get("caBundle"):
         settings["tiering_ca_file"] = f"{BUCKET_CA_DIRECTORY}/{BUCKET_CA_FILE}"
     return settings
+
+
+def _reads_key_files(blueprint: Blueprint) -> bool:
+    """Whether the brokers' image is known to support `tiering_credentials_directory`."""
+    return blueprint.same_version or provider_of(blueprint.cluster.spec.get("tiering") or {}) != S3
+
+
+def identity_labels(tiering: Mapping[str, Any]) -> dict[str, str]:
+    """Return the labels that a pod needs to reach a bucket with its workload identity."""
+    uses_identity = provider_of(tiering) == AZURE and not tiering.get("credentialsSecret")
+    return {LABEL_AZURE_IDENTITY: "true"} if uses_identity else {}
 
 
 def config_map(blueprint: Blueprint) -> Object:
@@ -443,7 +453,8 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     if identity:
         # Cloud providers read these annotations only at pod admission, so a change must restart the pods.
         annotations[ANNOTATION_IDENTITY] = checksum(identity)
-    return {"metadata": {"labels": blueprint.labels(), "annotations": annotations}, "spec": spec}
+    labels = blueprint.labels() | identity_labels(blueprint.cluster.spec.get("tiering") or {})
+    return {"metadata": {"labels": labels, "annotations": annotations}, "spec": spec}
 
 
 def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
@@ -539,10 +550,10 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
         # For `kubectl exec ... strandline produce`. An older broker would reject it as an unknown setting.
         environment.append({"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)})
     secret = ((blueprint.cluster.spec.get("tiering") or {}).get("credentialsSecret") or {}).get("name")
-    if secret and not blueprint.same_version:
+    if secret and not _reads_key_files(blueprint):
         environment += [
             {"name": key, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}
-            for key in _BUCKET_KEYS[:2]
+            for key in SECRET_KEYS[S3][:2]
         ]
     return environment
 
@@ -625,7 +636,7 @@ def bucket_volumes(
     common = {"defaultMode": 0o440, "optional": True}
     secret = (tiering.get("credentialsSecret") or {}).get("name")
     if secret:
-        items = [{"key": key, "path": key} for key in _BUCKET_KEYS]
+        items = [{"key": key, "path": key} for key in SECRET_KEYS[provider_of(tiering)]]
         source = {"secretName": secret, **common, "items": items}
         volumes[keys_directory] = {"name": f"{name}-credentials", "secret": source}
     bundle = tiering.get("caBundle") or {}

@@ -45,6 +45,7 @@ def _stateful_set(blueprint: Blueprint) -> Object:
     template = objects.pod_template(blueprint)
     selector = {"app.kubernetes.io/component": "restore", LABEL_RESTORES: blueprint.name}
     labels = {key: value for key, value in template["metadata"]["labels"].items() if key != LABEL_CLUSTER}
+    labels |= objects.identity_labels(BootstrapSpec.of(blueprint.cluster.spec).source or {})
     spec = {
         "replicas": 1,
         "serviceName": blueprint.headless_service,

@@ -145,6 +145,11 @@ _ROUTE = {
     "tls": {"secretName": "s"},
 }
 
+_AZURE = {
+    **PLAIN,
+    "spec": {**PLAIN["spec"], "tiering": {"provider": "Azure", "account": "shop", "bucket": "archive"}},
+}
+
 CASES = [
     # -- Cluster: versions
     Case("an image", CLUSTER, lambda c: c["spec"].update(image="example.org/strandline:1.2.3")),
@@ -260,6 +265,18 @@ CASES = [
     Case("another bucket", CLUSTER, lambda c: c["spec"]["tiering"].update(bucket="other"), "bucket is immutable", True),
     Case("another prefix", CLUSTER, lambda c: c["spec"]["tiering"].update(prefix="c"), "prefix is immutable", True),
     Case("no prefix any more", CLUSTER, lambda c: c["spec"]["tiering"].pop("prefix"), "prefix is immutable", True),
+    Case("another provider", CLUSTER, lambda c: c["spec"]["tiering"].update(provider="GCS"), "provider is immutable", True),
+    Case("the default provider", CLUSTER, lambda c: c["spec"]["tiering"].update(provider="S3"), None, True),
+    Case("Azure later", PLAIN, lambda c: c["spec"].update(tiering=_AZURE["spec"]["tiering"]), None, True),
+    Case("Azure without an account", _AZURE, lambda c: c["spec"]["tiering"].pop("account"), "account is required"),
+    Case("an account for S3", _AZURE, lambda c: c["spec"]["tiering"].pop("provider"), "account is required"),
+    Case("another account", _AZURE, lambda c: c["spec"]["tiering"].update(account="other"), "account is immutable", True),
+    Case(
+        "a source without an account",
+        CLUSTER,
+        lambda c: c["spec"].update(bootstrap={"fromBucket": "Required", "source": {"provider": "Azure"}}),
+        "source.account is required",
+    ),
     Case("a CA in a Secret", CLUSTER, lambda c: c["spec"]["tiering"].update(caBundle={"secretName": "ca"})),
     Case("a CA in nothing", CLUSTER, lambda c: c["spec"]["tiering"].update(caBundle={}), "name either a Secret"),
     Case(

@@ -30,11 +30,12 @@ def test_buckets(bucket: str) -> None:
 @pytest.mark.parametrize(
     ("assignments", "message"),
     [
-        (("tiering_bucket=records",), "neither s3://"),
-        (("tiering_bucket=gs://records",), "neither s3://"),
-        (("tiering_bucket=s3://",), "neither s3://"),
+        (("tiering_bucket=records",), "neither dir:PATH"),
+        (("tiering_bucket=ftp://records",), "neither dir:PATH"),
+        (("tiering_bucket=s3://",), "names no bucket"),
+        (("tiering_bucket=az://records/shop",), "CONTAINER@ACCOUNT"),
         (("tiering_bucket=dir:",), "needs a path"),
-        (("tiering_bucket=dir:/x", "tiering_endpoint_url=http://x"), "only an s3:// bucket"),
+        (("tiering_bucket=dir:/x", "tiering_endpoint_url=http://x"), "only an s3://, gs:// or az:// bucket"),
         (("tiering_prices=gold=1",), "tiering_prices"),
         (("tiering_uploads_max=0",), "tiering_uploads_max"),
         (("tiering_disk_throttle_percent=96",), "must not be above tiering_disk_refuse_percent=95"),

@@ -25,7 +25,7 @@ def test_a_bucket_of_s3_is_named_by_its_url() -> None:
     assert bucket.part_bytes == 64 << 20
 
 
-@pytest.mark.parametrize("name", ["", "gs://name", "s3://", "http://host/bucket"])
+@pytest.mark.parametrize("name", ["", "ftp://name", "az://name", "s3://", "http://host/bucket"])
 def test_an_invalid_bucket_location_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         open_bucket(name)

@@ -1,0 +1,118 @@
+"""`CloudStore` against a mock of Google Cloud Storage. tests/azure has the tests on Azurite.
+
+Every store has a key and an endpoint on loopback, because obstore would otherwise contact a metadata service.
+"""
+
+import pytest
+from tests.harness.commands import invoke
+from tests.harness.tiered.cloud_contract import CloudContract
+from tests.harness.tiered.gcs_mock import PAGE_KEYS, error, gcs_mock, serve, write_key
+from tests.harness.tiered.store_contract import MIB, keys, run
+
+from strandline_tiered import cloud_client
+from strandline_tiered.bucket_url import BucketUrl
+from strandline_tiered.cloud_client import CloudConfig, client_arguments
+from strandline_tiered.cloud_store import CloudStore
+from strandline_tiered.object_store import Rejected, Unavailable
+
+
+@pytest.fixture
+def mock(monkeypatch):
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    with gcs_mock() as server:
+        yield server
+
+
+def open_store(url, directory, name="records"):
+    return CloudStore(
+        CloudConfig(BucketUrl.parse(f"gs://{name}/p"), url, None, write_key(directory), 5 * MIB)
+    )
+
+
+class TestGcsMock(CloudContract):
+    many = 2 * PAGE_KEYS + 3
+
+    @pytest.fixture(autouse=True)
+    def _server(self, mock):
+        self.url = mock.url
+
+    def open_store(self, directory, name="records"):
+        return open_store(self.url, directory, name)
+
+
+def test_a_listing_skips_ahead_and_filters_if_the_server_does_not(mock, tmp_path):
+    mock.objects = {f"p/a/{number}": b"" for number in range(30)} | {"p/b": b""}
+
+    async def scenario():
+        store = open_store(mock.url, tmp_path)
+        assert (await keys(store, "", "a/~"), mock.listed_keys) == (["b"], 1)
+        mock.ignores_start = True
+        assert await keys(store, "", "a/~") == ["b"]
+
+    run(scenario())
+
+
+def test_a_rotated_key_is_reloaded_and_a_broken_one_is_not(mock, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(cloud_client, "FILE_CHECK_INTERVAL_S", 0)
+
+    async def scenario():
+        store = open_store(mock.url, tmp_path)
+        await store.put("a", [b"x"])
+        mock.key_ids = {"second"}
+        with pytest.raises(Rejected) as caught:
+            await store.get("a")
+        assert caught.value.reason == "AccessDenied"
+        write_key(tmp_path, "second")
+        assert await store.get("a") == b"x"
+        (tmp_path / "GOOGLE_SERVICE_ACCOUNT_KEY").write_text("")
+        assert await store.get("a") == b"x"
+        assert "keeping the current ones" in caplog.text
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "expected"),
+    [(503, "SlowDown", Unavailable), (429, "TooMany", Unavailable), (403, "Denied", Rejected)],
+)
+def test_an_error_is_translated_without_a_retry(mock, tmp_path, status, code, expected):
+    requests = []
+
+    def respond(*request):
+        requests.append(request)
+        return error(status, code)
+
+    async def scenario(url):
+        with pytest.raises(expected, match=rf"^get a: {code} \(HTTP {status}\)$"):
+            await open_store(url, tmp_path).get("a")
+
+    with serve(respond) as url:
+        run(scenario(url))
+    assert len(requests) == 1
+
+
+def test_the_tier_command_names_a_missing_bucket(mock, tmp_path):
+    access = ("--endpoint-url", mock.url, "--credentials-directory", write_key(tmp_path))
+    result = invoke("tier", "ls", "--bucket", "gs://typo", *access)
+    assert result.exit_code == 1
+    assert "NoSuchBucket" in result.stderr
+
+
+@pytest.mark.parametrize("url", ["gs://records", "az://records@shop"])
+def test_a_missing_key_never_falls_back_to_the_identity(tmp_path, url):
+    with pytest.raises(Rejected, match="cannot read") as caught:
+        client_arguments(CloudConfig(BucketUrl.parse(url), credentials_directory=str(tmp_path)))
+    assert caught.value.reason == "NoCredentials"
+
+
+@pytest.mark.parametrize(("url", "expected"), [("gs://a", {}), ("az://a@shop", {"account_name": "shop"})])
+def test_a_workload_identity_gets_no_key_and_requires_tls(url, expected):
+    arguments = client_arguments(CloudConfig(BucketUrl.parse(url)))
+    assert arguments["config"] == expected
+    assert "allow_http" not in arguments["client_options"]
+
+
+def test_a_key_from_a_windows_file_is_read_as_typed(tmp_path):
+    (tmp_path / "AZURE_STORAGE_ACCOUNT_KEY").write_bytes(b"\xef\xbb\xbfa2V5\r\n")
+    config = CloudConfig(BucketUrl.parse("az://a@shop"), credentials_directory=str(tmp_path))
+    assert client_arguments(config)["config"]["account_key"] == "a2V5"

@@ -1,0 +1,74 @@
+"""The URLs of buckets on servers, and their translation to the fields of a Cluster's `spec.tiering`.
+
+An Azure URL includes the storage account, so that the location which a volume records identifies the container.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+from urllib.parse import urlsplit
+
+
+class Provider(StrEnum):
+    """The values of `spec.tiering.provider`."""
+
+    S3 = "S3"
+    AZURE = "Azure"
+    GCS = "GCS"
+
+
+URL_FORMS: Final = "s3://NAME[/PREFIX], gs://NAME[/PREFIX] or az://CONTAINER@ACCOUNT[/PREFIX]"
+_SCHEMES: Final = {Provider.S3: "s3://", Provider.AZURE: "az://", Provider.GCS: "gs://"}
+_AZURE_NAME: Final = re.compile(r"([a-z0-9.-]+)@([a-z0-9]{3,24})")
+
+
+def is_bucket_url(text: str) -> bool:
+    """Whether the text has the scheme of a provider. Anything else names a directory."""
+    return text.startswith(tuple(_SCHEMES.values()))
+
+
+def check_endpoint(url: str) -> None:
+    """Raise ValueError unless the URL can be the address of a bucket's server."""
+    address = urlsplit(url)
+    if address.scheme not in ("http", "https") or not address.hostname:
+        raise ValueError("an endpoint is http://HOST[:PORT] or https://HOST[:PORT]")
+    if address.username or address.password:
+        raise ValueError(
+            "the endpoint URL must not contain credentials: use the provider's environment variables"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class BucketUrl:
+    """A bucket or Azure container, and the prefix of all keys. `account` is empty except for Azure."""
+
+    provider: Provider
+    name: str
+    prefix: str = ""
+    account: str = ""
+
+    @classmethod
+    def parse(cls, url: str) -> BucketUrl:
+        """Parse one of `URL_FORMS`. Raises ValueError."""
+        provider = next((provider for provider, scheme in _SCHEMES.items() if url.startswith(scheme)), None)
+        if provider is None:
+            raise ValueError(f"{url!r} is not {URL_FORMS}")
+        name, _, prefix = url.removeprefix(_SCHEMES[provider]).partition("/")
+        if not name:
+            raise ValueError(f"{url}: names no bucket")
+        if provider is not Provider.AZURE:
+            return cls(provider, name, prefix.rstrip("/"))
+        if (found := _AZURE_NAME.fullmatch(name)) is None:
+            raise ValueError(
+                f"{url}: expected az://CONTAINER@ACCOUNT[/PREFIX], with both names in lower case"
+            )
+        return cls(provider, found[1], prefix.rstrip("/"), found[2])
+
+    def to_spec(self) -> dict[str, str]:
+        """Return the fields of `spec.tiering` that name the bucket, without those that have their default."""
+        provider = "" if self.provider is Provider.S3 else self.provider.value
+        fields = {"provider": provider, "account": self.account, "bucket": self.name, "prefix": self.prefix}
+        return {name: value for name, value in fields.items() if value}
