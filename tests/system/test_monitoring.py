@@ -17,10 +17,11 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import FAST, ask, commit_body, configure, coordinates, rows
-from tests.harness.in_process import cluster, leads, run_on_real_time, running
+from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 
 from strandline_broker import limits
+from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
@@ -76,7 +77,7 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
     async with cluster(directory) as made:
         await configure(made)
         made.bucket = MemoryStore()
-        async with running(made, **FAST) as broker:
+        async with running(made, **FAST, tiering_restore_point_interval_ms=60_000) as broker:
             await made.create_topic("t")
             await leads(broker, "t")
             await coordinates(broker)
@@ -86,6 +87,7 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             answer = await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: 0}))
             assert rows(answer) == [(0, ErrorCode.NONE)]
             await client.close()
+            await until(lambda: points_of(broker.view.state).interval_ms)
             broker.transaction_watch.hanging = (HangingTransaction("t", UUID(int=1), 0, 7, 5, 9, 1000.0),)
             server = HttpServer(broker)
             host, port = await server.start("127.0.0.1", 0)

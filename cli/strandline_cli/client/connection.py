@@ -36,6 +36,7 @@ TIMEOUT_S = 30.0
 RECORD_TIMEOUT_S = 60
 """Timeout for the next record of a partition that has more records."""
 _CONNECT_TIMEOUT_S = 15.0
+_PERMISSION_TIMEOUT_S = 5.0
 _FIRST_PROBE_S = 0.5
 # Timeout during shell completion.
 _COMPLETION_TIMEOUT_S = 1.0
@@ -533,9 +534,14 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
 
 
 def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
-    """Return whether the broker reports that the user has an operation such as DESCRIBE on the cluster."""
-    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
-    return operation in {permitted.name for permitted in result_of(future).authorized_operations or ()}
+    """Return whether the broker reports that the user has an operation such as DESCRIBE on the cluster.
+
+    librdkafka sends the request to the controller. If that broker is down, the result is False after a short wait.
+    """
+    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=_PERMISSION_TIMEOUT_S)
+    if future.exception() is not None:
+        return False
+    return operation in {permitted.name for permitted in future.result().authorized_operations or ()}
 
 
 def find_topic(admin: AdminClient, name: str) -> Any:
