@@ -6,8 +6,9 @@ import json
 import logging
 import ssl
 
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import AdminClient, NewTopic
 from tests.harness.audit_lines import audit_lines
+from tests.harness.dev_cluster import DevCluster
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.net.certificates import Authority
 from tests.harness.security.support import entry
@@ -119,3 +120,45 @@ def test_missing_and_untrusted_client_certificates_are_logged(tmp_path, caplog):
     assert (missing["audit"], missing["operation"], missing["result"]) == ("authentication", "TLS", "failure")
     assert "did not return a certificate" in missing["details"]["reason"]
     assert "certificate verify failed" in untrusted["details"]["reason"]
+
+
+def test_a_failed_reauthentication_is_logged_under_the_connections_principal(tmp_path, caplog):
+    caplog.set_level(logging.INFO, audit.logger.name)
+    users = tmp_path / "users.json"
+    users.write_text(json.dumps({"users": {"alice": entry(PASSWORD), "bob": entry(PASSWORD)}}))
+    settings = {
+        "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl_enabled_mechanisms": "PLAIN",
+        "sasl_users_file": str(users),
+        "connections_max_reauth_ms": "600000",
+    }
+
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made, **settings) as broker:
+            client = await made.connect(broker, "SASL_PLAINTEXT")
+            for user in ("alice", "bob"):
+                await client.ask(ApiKey.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+                await client.ask(
+                    ApiKey.SASL_AUTHENTICATE, 2, {"auth_bytes": f"\0{user}\0{PASSWORD}".encode()}
+                )
+
+    run_on_real_time(scenario())
+    (line,) = audit_lines(caplog)
+    assert (line["operation"], line["principal"]) == ("SASL reauthentication", "User:alice")
+    assert line["resource"] == {"type": "User", "name": "bob"}
+
+
+def test_a_broker_process_writes_plain_json_lines_at_any_log_level(tmp_path, monkeypatch):
+    monkeypatch.setenv("STRANDLINE_LOG_LEVEL", "ERROR")
+    with DevCluster(tmp_path) as dev:
+        admin = AdminClient({"bootstrap.servers": dev.bootstrap})
+        admin.create_topics([NewTopic("orders", 1)])["orders"].result(HANG_TIMEOUT_S)
+        del admin
+    log = (tmp_path / "broker-0" / "broker.log").read_text()
+    (line,) = (json.loads(line) for line in log.splitlines() if line.startswith('{"audit":'))
+    assert (line["operation"], line["resource"]["name"], line["result"]) == (
+        "CreateTopics",
+        "orders",
+        "success",
+    )
+    assert " INFO " not in log

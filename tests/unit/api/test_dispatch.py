@@ -11,6 +11,7 @@ from tests.harness.api.support import broker, run
 
 from strandline_broker.api import dispatch
 from strandline_broker.api.dispatch import Dispatcher
+from strandline_broker.audit import Actor
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
@@ -23,6 +24,7 @@ class Connection:
     context = None
     client_id = None
     principal = "User:ANONYMOUS"
+    actor = Actor(principal, ("127.0.0.1", 40_000), "C", None)
     quotas = None
 
     def __init__(self) -> None:
