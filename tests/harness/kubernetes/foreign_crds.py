@@ -1,4 +1,4 @@
-"""The CRDs of Gateway API and cert-manager, from the directory that STRANDLINE_TEST_CRDS names.
+"""The CRDs of Gateway API and cert-manager, from the directory that FOREIGN_CRDS_DIR names.
 
 Copy the files there from `config/crd/standard` of github.com/kubernetes-sigs/gateway-api (v1.5.1 or newer) and from
 `deploy/crds` of github.com/cert-manager/cert-manager (v1.21.1). Without the variable, the calling test is skipped.
@@ -23,6 +23,6 @@ def cert_manager_crds() -> list[Path]:
 
 
 def _directory() -> Path:
-    if not os.environ.get("STRANDLINE_TEST_CRDS"):
-        pytest.skip("STRANDLINE_TEST_CRDS is not set; see tests/harness/kubernetes/foreign_crds.py")
-    return Path(os.environ["STRANDLINE_TEST_CRDS"])
+    if not os.environ.get("FOREIGN_CRDS_DIR"):
+        pytest.skip("FOREIGN_CRDS_DIR is not set; see tests/harness/kubernetes/foreign_crds.py")
+    return Path(os.environ["FOREIGN_CRDS_DIR"])
