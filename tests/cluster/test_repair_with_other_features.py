@@ -1,4 +1,4 @@
-"""The repair of a volume together with transactions, deleted topics, uploads and restarts."""
+"""The repair of a volume together with transactions, deleted topics, uploads, compaction and restarts."""
 
 import asyncio
 
@@ -6,12 +6,14 @@ import pytest
 from tests.harness.damage import damage_reports, flip_in, losses, repairs, segment_with
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
+from tests.harness.raw_client import PRODUCE_V, produce
 from tests.harness.tiered_trio import read_all, texts, tier, write
 from tests.harness.trio import TOPIC, states, trio
 from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, delete, read_committed
 
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch, iter_batches
 from strandline_tiered.verify import Verifier
 
 CONFIG = {"internal.segment.bytes": "4000", "retention.ms": "-1"}
@@ -89,6 +91,33 @@ def test_uploads_and_a_new_replica_continue_once_the_lost_records_are_deleted(tm
             findings = []
             await Verifier(bucket, findings.append, log_check=BatchCheck).run()
             assert [finding for finding in findings if finding.is_damage] == []
+
+    run(scenario())
+
+
+def test_compaction_continues_once_the_lost_records_are_deleted(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, log_cleaner_backoff_ms="1000") as three:
+            config = {"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "0.01"}
+            await three.made.create_topic(TOPIC, replicas=1, config=CONFIG | config)
+            leader = await three.in_sync(1)
+            partition, cleaner = leader.replicas.find(TOPIC, 0), leader.cleaning.cleaner
+
+            async def put(*keys):
+                async with three.client(leader) as client:
+                    for key in keys:
+                        data = build_batch([Record(-1, 1_700_000_000_000, key, key + bytes(500), ())])
+                        await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: data}))
+
+            await put(b"<lost>", b"<kept>")
+            flip_in(three, leader.config.broker_id, b"<lost>")
+            await put(*[b"<often>"] * 8)
+            await until(lambda: losses(three))
+            await partition.delete_records(1)
+            await asyncio.sleep(62)  # the cleaner's retry
+            assert cleaner.metrics.cleanings == 1
+            assert not list(leader.problems)
+            assert (await read_all(three, leader, 1))[0].startswith(b"<kept>")
 
     run(scenario())
 

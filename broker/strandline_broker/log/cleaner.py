@@ -530,7 +530,13 @@ def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]
 def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
     """Return the sealed segments below `upper_offset`, which is the base of a segment."""
     return [
-        SourceSegment(segment.path, segment.base_offset, following.base_offset, segment.size)
+        SourceSegment(
+            segment.path,
+            segment.base_offset,
+            following.base_offset,
+            segment.size,
+            max((found.end for found in segment.damage if found.end_offset <= log.start_offset), default=0),
+        )
         for segment, following in zip(log.segments, log.segments[1:], strict=False)
         if segment.base_offset < upper_offset
     ]

@@ -81,6 +81,8 @@ class SourceSegment:
     next_offset: int
     """Base offset of the next segment."""
     size: int
+    start_position: int = 0
+    """Where reading begins. It is above 0 to skip damaged batches that lie below the log start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -400,7 +402,8 @@ class InlineWorker:
         filled = [source for source in group.sources if source.size]
         for source in filled:
             end = source.size if source is filled[-1] else -1
-            position = 0
+            position = source.start_position
+            rewritten = rewritten or position > 0
             for chunk, batches in self._chunks(source):
                 view = memoryview(chunk)
                 output: list[Batch] = []
@@ -535,7 +538,7 @@ class InlineWorker:
         if not source.size:
             return
         file = self._disk.open(source.path)
-        position = 0
+        position = source.start_position
         while position < source.size:
             wanted = min(self._job.io_buffer_bytes, source.size - position)
             chunk, batches, used = _read_batches(file, source, position, wanted)
