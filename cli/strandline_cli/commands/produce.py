@@ -59,6 +59,7 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
 _TOPIC_POLLS = 10
+_BROKER_POLL_S = 0.5
 _BINARY_LOSS = (
     "--encoding binary sends one record per line, and drops line ends (0x0a, 0x0d 0x0a) and blank lines; to send every "
     "byte as one record, use --whole-file"
@@ -243,13 +244,30 @@ def _check_topic(producer: Producer, topic: str) -> None:
     from confluent_kafka import KafkaError
 
     for _ in range(_TOPIC_POLLS):
-        error = producer.list_topics(topic, timeout=30).topics[topic].error
+        error = _request_topic(producer, topic)
         if error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE:
             return
         if error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise click.ClickException(f"topic {topic}: {explain(error)}")
         producer.poll(0.2)
     raise no_topic(producer, topic, advise_creation=True)
+
+
+def _request_topic(producer: Producer, topic: str) -> KafkaError | None:
+    """Return the topic's error in Metadata. Wait for brokers that a new topic needs. Raises ClickException."""
+    from confluent_kafka import KafkaError
+
+    for attempt in range(round(TIMEOUT_S / _BROKER_POLL_S)):
+        error: KafkaError | None = producer.list_topics(topic, timeout=TIMEOUT_S).topics[topic].error
+        if error is None or error.code() != KafkaError.INVALID_REPLICATION_FACTOR:
+            return error
+        if not attempt:
+            click.echo(f"waiting for enough brokers to create topic {topic}", err=True)
+        producer.poll(_BROKER_POLL_S)
+    raise click.ClickException(
+        f"topic {topic} cannot be created, because fewer brokers are running than the default replication factor; start "
+        f"them, or run: strandline topics create {topic} --replicas 1"
+    )
 
 
 class _Writer:
