@@ -16,3 +16,11 @@ runs:
         dirname "$MAMBA_EXE" >> "$GITHUB_PATH"
         sudo apt-get update
         sudo apt-get install --yes --no-install-recommends haproxy kcat postgresql prometheus strace
+    - name: Fetch the CRDs of Gateway API and cert-manager
+      shell: bash
+      working-directory: ${{ runner.temp }}
+      run: |
+        git clone --quiet --depth 1 --branch v1.5.1 https://github.com/kubernetes-sigs/gateway-api
+        git clone --quiet --depth 1 --branch v1.21.1 https://github.com/cert-manager/cert-manager
+        mkdir crds && cp gateway-api/config/crd/standard/*.yaml cert-manager/deploy/crds/*.yaml crds
+        echo "FOREIGN_CRDS_DIR=$PWD/crds" >> "$GITHUB_ENV"
