@@ -77,6 +77,7 @@ _DAMAGE = fixed_schedule(
     step(5.0, "damage-object", object="segment", vanishes=True),
     step(6.0, "flip-file", topic=KEPT, seed=1, kind="leader-epoch-checkpoint", then=""),
     step(8.0, "hang-disk", node=0, lasts=12.0),
+    step(16.0, "elect-preferred"),
     topics=(KEPT_TOPIC,),
     settings=SCRUB_SETTINGS,
 )
