@@ -235,6 +235,19 @@ def test_a_group_outlives_a_failed_deletion_of_its_state(tmp_path, store):
     run(scenario())
 
 
+def test_a_request_that_a_later_coordinator_has_overtaken_can_be_retried(tmp_path, store):
+    async def scenario():
+        async with one_broker(tmp_path) as (_, _, client):
+            store.fail_next(ErrorCode.FENCED_STATE_EPOCH, INITIALIZE)
+            assert (await alter_offsets(client, {("t", 0): 4})).error_code is ErrorCode.NOT_COORDINATOR
+            assert codes(await alter_offsets(client, {("t", 0): 4})) == [0]
+            assert await start_offsets(client) == {("t", 0): 4}
+            store.fail_next(ErrorCode.FENCED_STATE_EPOCH, DELETE)
+            assert await delete_group(client) is ErrorCode.NOT_COORDINATOR
+
+    run(scenario())
+
+
 def test_a_stuck_deletion_does_not_keep_other_topics_from_being_initialized(tmp_path, store, monkeypatch):
     monkeypatch.setattr(share_lifecycle, "AUDIT_INTERVAL_S", 1)
 

@@ -163,11 +163,12 @@ class ShareLifecycle:
             change = lifecycle.begin_reset(group_id, start_offsets, groups, out)
             return change._replace(leader_epochs=leader_epochs)
 
-        return await self._change(group_id, begin, start_offsets)
+        return _unless_overtaken(await self._change(group_id, begin, start_offsets))
 
     async def delete_offsets(self, group_id: str, topic_ids: Collection[bytes] | None) -> Outcomes:
         """Delete an empty group's state for some topics, or all. The result omits stateless topics. Raises KafkaError."""
-        return await self._change(group_id, partial(lifecycle.begin_deletion, group_id, topic_ids))
+        begin = partial(lifecycle.begin_deletion, group_id, topic_ids)
+        return _unless_overtaken(await self._change(group_id, begin))
 
     async def delete_group(self, group_id: str) -> Body:
         """Delete an empty group's state and then the group. Return its entry in DeleteGroups. Raises KafkaError."""
@@ -347,6 +348,16 @@ class ShareLifecycle:
 def first_error(errors: Collection[ErrorCode]) -> ErrorCode:
     """Return the first error, or NONE."""
     return next(filter(None, errors), ErrorCode.NONE)
+
+
+def _unless_overtaken(outcomes: Outcomes) -> Outcomes:
+    """Return the outcomes, or raise KafkaError(NOT_COORDINATOR) if a call was fenced, so that the client retries.
+
+    A coordinator runs one change of a group at a time, so only its successor can have overtaken a call.
+    """
+    if ErrorCode.FENCED_STATE_EPOCH in outcomes.values():
+        raise KafkaError(ErrorCode.NOT_COORDINATOR)
+    return outcomes
 
 
 def _key(group: ShareGroup, partition: TopicIdPartition) -> SharePartitionKey:
