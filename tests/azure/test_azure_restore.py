@@ -1,11 +1,9 @@
 """A cluster is tiered to Azurite, loses its data directory, and is restored from the container."""
 
-import contextlib
 import json
 import shutil
 
 import pytest
-from confluent_kafka import Consumer
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
 
@@ -27,9 +25,6 @@ def test_a_lost_cluster_is_restored(azurite, tmp_path):
     (source,) = json.loads(strandline("tier", "ls", *access, "--json"))["clusters"]
     strandline("tier", "verify", *access, "--deep")
     strandline("tier", "restore", *access, "--from", source["clusterId"], "--data-dir", after, "--brokers", 1)
-    with DevCluster(after, options=options) as cluster:
-        settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "g", "auto.offset.reset": "earliest"}
-        with contextlib.closing(Consumer(settings)) as consumer:
-            consumer.subscribe(["orders"])
-            messages = consumer.consume(len(values), timeout=60)
-    assert sorted(message.value().decode() for message in messages) == values
+    with DevCluster(after, options=options):
+        output = strandline("consume", "orders", "--from-beginning", "--exit", "--data-dir", after)
+    assert sorted(output.split()) == values

@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, tzinfo
 from enum import Enum
-from time import time_ns
+from time import sleep, time_ns
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import click
@@ -26,6 +26,8 @@ Partition = tuple[str, int]
 OffsetQuery = Literal["earliest", "latest"] | int
 """One end of a partition, or a timestamp in milliseconds."""
 
+_RETRY_PAUSES_S: Final = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 2.0, 4.0)
+"""The pause before each attempt to get an offset from a leader that is not ready."""
 _VIEW_TIMEOUT_S: Final = 10.0
 """A view must not wait long for one partition, because people use it to find out what is wrong."""
 _NAMED_PARTITIONS: Final = 5
@@ -163,9 +165,22 @@ def list_offsets(
     """
     from confluent_kafka import KafkaError
 
-    futures = _request_offsets(admin, [list(partitions)], at, TIMEOUT_S, committed=committed)
-    if not all(future.done() for future in futures.values()):
-        raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s")
+    # librdkafka does not retry these errors, which a leader returns while it takes over or loads its log.
+    loading = (
+        KafkaError.NOT_LEADER_FOR_PARTITION,
+        KafkaError.LEADER_NOT_AVAILABLE,
+        KafkaError.OFFSET_NOT_AVAILABLE,
+    )
+    futures: dict[Partition, Future[Any]] = {}
+    pending = list(partitions)
+    for pause_s in _RETRY_PAUSES_S:
+        sleep(pause_s)
+        futures |= _request_offsets(admin, [pending], at, TIMEOUT_S, committed=committed)
+        if not all(future.done() for future in futures.values()):
+            raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s")
+        pending = [partition for partition, future in futures.items() if is_error(future, *loading)]
+        if not pending:
+            break
     found = {}
     for (topic, number), future in futures.items():
         if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):

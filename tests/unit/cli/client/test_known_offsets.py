@@ -40,6 +40,28 @@ class Admin:
         return futures
 
 
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(positions, "sleep", lambda _: None)
+
+
+def test_a_command_waits_for_a_leader_that_is_loading():
+    class LoadingAdmin(Admin):
+        failures = 2
+
+        def list_offsets(self, requests, **_):
+            futures = super().list_offsets(requests)
+            self.failures -= 1
+            if self.failures < 0:
+                futures = {request: Future() for request in requests}
+                for future in futures.values():
+                    future.set_result(SimpleNamespace(offset=9))
+            return futures
+
+    admin = LoadingAdmin(KafkaError.NOT_LEADER_FOR_PARTITION)
+    assert list_offsets(admin, PARTITIONS, "earliest") == {("a", 0): 7, ("a", 1): 9, ("b", 0): 7}
+
+
 @pytest.mark.parametrize("error", [KafkaError.LEADER_NOT_AVAILABLE, KafkaError._TIMED_OUT])
 def test_only_the_failed_partition_is_unknown(error):
     admin = Admin(error)
