@@ -12,7 +12,7 @@ acknowledge nothing. Once a second, this module looks at what the threads are wa
 Other jobs, such as the recovery of a log or a sync that no producer waits for, may rightly take long, which is why a
 trial decides. An event loop that stays blocked in an append or a read stops renewing the Lease instead.
 
-If most brokers have stalled, the storage that they share is slow and a handover helps nobody. They then raise their
+If most brokers have stalled, the storage that they share is slow and a handover does not help. They then raise their
 deadline above the time that a write takes, and return. The deadline falls again with the time of the trial writes.
 """
 
