@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from tests.harness.in_process import eventually, now, run, until
-from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
+from tests.harness.points.cluster import KEEP, SMALL_SEGMENTS, Failing, source
 from tests.harness.points.hazards import HAZARDS, numbers
 from tests.harness.trio import patch_spec
 from tests.harness.txn.cluster import delete, leader_of
@@ -249,6 +249,26 @@ def test_deletions_continue_if_attempts_follow_each_other_faster_than_the_watch(
             await cluster.write("t", b"0")
             await cluster.take_point()
             await cluster.delete_records("t", 1)
+            await until(lambda: not cluster.keys(".seg"))
+
+    run(test())
+
+
+def test_deletions_continue_on_a_broker_that_leads_only_a_topic_that_opted_out(tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("t", replicas=1)
+            await cluster.write("t", b"0")
+            await cluster.take_point()
+            await patch_spec(cluster.store, TOPIC, "t", "config", KEEP | {"remote.log.copy.disable": "true"})
+            # The restart moves all other leaderships away.
+            broker_id = (await leader_of(cluster.three, "t")).config.broker_id
+            await cluster.three.stop(broker_id)
+            await cluster.three.start(broker_id)
+            await cluster.delete_records("t", 1)
+            await asyncio.sleep(1)
+            assert cluster.keys(".seg")
+            await cluster.take_point()
             await until(lambda: not cluster.keys(".seg"))
 
     run(test())
