@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 from uuid import UUID
 
+import psutil
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.crash import point_load
 from tests.crash.restore_run import restore
@@ -66,11 +67,14 @@ def lose(cluster: DevCluster, journal: Path, after_s: float) -> Loss:
     with point_load.bank(cluster.bootstrap, journal):
         time.sleep(after_s)
         processes = [cluster.supervisor_pid, *map(cluster.wait_for_broker, range(BROKERS))]
+        running = [psutil.Process(pid) for pid in processes[1:]]
         at = time.time()
         for number in (signal.SIGSTOP, signal.SIGKILL):
             for pid in reversed(processes):
                 os.kill(pid, number)
         cluster.stop(kill=True)
+    # A killed broker still completes its pending disk calls, which may create files.
+    psutil.wait_procs(running, timeout=10)
     shutil.rmtree(cluster.data_dir)
     return Loss(cluster_id, at, journal)
 
