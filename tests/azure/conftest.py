@@ -61,6 +61,8 @@ def azurite(tmp_path_factory):
         ) as process,
     ):
         patch.setenv("NO_PROXY", "127.0.0.1")
+        # A process that misses the key's directory then fails with this wrong key, and looks for no identity.
+        patch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "d3Jvbmc=")
         try:
             deadline = time.monotonic() + 120
             while not (found := re.search(r"listens on http://127.0.0.1:(\d+)\s", log.read_text())):

@@ -45,6 +45,7 @@ INVALID_RANGE = "InvalidRange"
 
 _STATUS = re.compile(r"status(?: code)?: (\d{3})\b")
 _CODE = re.compile(r"<Code>(\w{1,64})</Code>")
+_PATH = re.compile(r"(?:/|%2F)[\w.%-]*", re.ASCII)
 _NO_BUCKET = {"ContainerNotFound", "ContainerBeingDeleted", "NoSuchBucket"}
 # A retry may fix these. Azure reports InvalidBlockList if another upload of the key has discarded this one's blocks.
 _TRANSIENT = {"InvalidBlockList", "NoSuchUpload", "PendingCopyOperation", "RequestTimeout"}
@@ -188,6 +189,8 @@ def _translate(operation: str, key: str, error: Exception) -> ObjectStoreError:
     text = str(error)
     status = int(found[1]) if (found := _STATUS.search(text)) else 0
     code = found[1] if (found := _CODE.search(text)) else ""
+    # The text quotes the key and the URL. A topic's name, such as `TokenRequests`, must not decide the error's type.
+    text = _PATH.sub("", text)
     message = f"{operation} {key}: {code or type(error).__name__}{f' (HTTP {status})' if status else ''}"
     if isinstance(error, InvalidPathError | ValueError):
         return InvalidKey(message)

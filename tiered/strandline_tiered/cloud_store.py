@@ -35,6 +35,7 @@ from strandline_tiered.object_store import (
     NoSuchObject,
     ObjectExists,
     ObjectInfo,
+    ObjectStoreError,
     Rejected,
     Source,
     SourceFailed,
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
 
 CONCURRENT_PARTS = 2
 CONCURRENT_DELETES = 8
+CLEANUP_TIMEOUT_S = 5.0
 COPY_POLL_INTERVAL_S = 0.5
 COPY_POLLS = 1200
 """Limits the wait for a copy to ten minutes. `RetryingStore` ends the wait for a small object sooner."""
@@ -100,7 +102,10 @@ class CloudStore:
             async for _ in self.list(directory):
                 pass
         finally:
-            await self.delete(keys)
+            # This also runs after the caller's timeout, and all uploads wait for it. Two empty objects may stay.
+            with contextlib.suppress(ObjectStoreError, TimeoutError):
+                async with asyncio.timeout(CLEANUP_TIMEOUT_S):
+                    await self.delete(keys)
 
     async def _put_whole(self, key: str, data: bytes, *, if_absent: bool) -> None:
         async with self._request("put", key) as client:

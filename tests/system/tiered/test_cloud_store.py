@@ -3,17 +3,20 @@
 Every store has a key and an endpoint on loopback, because obstore would otherwise contact a metadata service.
 """
 
+import asyncio
+import threading
+
 import pytest
 from tests.harness.commands import invoke
 from tests.harness.tiered.cloud_contract import CloudContract
 from tests.harness.tiered.gcs_mock import PAGE_KEYS, error, gcs_mock, serve, write_key
 from tests.harness.tiered.store_contract import MIB, keys, run
 
-from strandline_tiered import cloud_client
+from strandline_tiered import cloud_client, cloud_store
 from strandline_tiered.bucket_url import BucketUrl
 from strandline_tiered.cloud_client import CloudConfig, client_arguments
 from strandline_tiered.cloud_store import CloudStore
-from strandline_tiered.object_store import Rejected, Unavailable
+from strandline_tiered.object_store import NoSuchObject, ObjectExists, Rejected, Unavailable
 
 
 @pytest.fixture
@@ -89,6 +92,44 @@ def test_an_error_is_translated_without_a_retry(mock, tmp_path, status, code, ex
     with serve(respond) as url:
         run(scenario(url))
     assert len(requests) == 1
+
+
+@pytest.mark.parametrize("topic", ["TokenRequests", "my-TokenRequest.v1"])
+def test_the_name_of_a_topic_does_not_change_an_error(mock, tmp_path, topic):
+    async def scenario():
+        store, key = open_store(mock.url, tmp_path), f"cluster/{topic}/0"
+        with pytest.raises(NoSuchObject):
+            await store.get(key)
+        await store.delete([key])
+        await store.put(key, [b"x"])
+        with pytest.raises(ObjectExists):
+            await store.put(key, [b"x"], if_absent=True)
+
+    run(scenario())
+
+
+def test_a_hanging_server_does_not_hold_the_first_azure_upload_after_its_timeout(mock, tmp_path, monkeypatch):
+    monkeypatch.setattr(cloud_store, "CLEANUP_TIMEOUT_S", 0.01)
+    (tmp_path / "AZURE_STORAGE_ACCOUNT_KEY").write_text("a2V5")
+    arrived, release = threading.Event(), threading.Event()
+
+    def respond(*_):
+        arrived.set()
+        release.wait(60)
+        return error(503, "ServerBusy")
+
+    async def scenario(url):
+        store = CloudStore(CloudConfig(BucketUrl.parse("az://records@shop"), url, None, str(tmp_path)))
+        upload = asyncio.ensure_future(store.put("a", [b"x"]))
+        assert await asyncio.to_thread(arrived.wait, 60)
+        upload.cancel()
+        await asyncio.wait([upload], timeout=20)
+        is_cancelled = upload.cancelled()
+        release.set()
+        assert is_cancelled
+
+    with serve(respond) as url:
+        run(scenario(url))
 
 
 def test_the_tier_command_names_a_missing_bucket(mock, tmp_path):
