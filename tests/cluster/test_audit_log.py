@@ -1,5 +1,6 @@
 """Every administrative API writes an audit line with its resource and result, and routine requests write none."""
 
+import asyncio
 import logging
 from datetime import timedelta
 
@@ -9,7 +10,7 @@ from tests.harness.in_process import cluster, eventually, leads, run, running, u
 from tests.harness.raw_client import batch, fetch, produce
 
 from strandline_broker import audit
-from strandline_broker.api.audited_changes import DESCRIBERS
+from strandline_broker.api.audited_changes import COMMIT_SERIES_GAP_S, DESCRIBERS
 from strandline_broker.api.dispatch import IMPLEMENTED
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.wire.apis import BY_KEY, ApiKey
@@ -288,6 +289,47 @@ def test_routine_requests_are_not_logged(tmp_path, caplog):
 
     run(scenario())
     assert not audit_lines(caplog)
+
+
+def test_the_progress_of_a_consumer_without_membership_is_not_logged(tmp_path, caplog):
+    async def commit(client, offset):
+        body = COMMIT | partition(committed_offset=offset, committed_metadata="")
+        await eventually(
+            lambda: client.ask(ApiKey.OFFSET_COMMIT, 9, body),
+            lambda response: not response.topics[0].partitions[0].error_code,
+        )
+
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made) as broker:
+            await made.create_topic("t")
+            await leads(broker, "t")
+            consumer, admin = await made.connect(broker), await made.connect(broker)
+            for offset in (1, 2, 2, 9, 3, 4):
+                await commit(consumer, offset)
+            await commit(admin, 20)
+            await asyncio.sleep(COMMIT_SERIES_GAP_S + 1)
+            await commit(admin, 30)
+
+    run(scenario())
+    logged = [line["details"]["offsets"]["0"] for line in audit_lines(caplog) if line["result"] == "success"]
+    assert logged == [1, 3, 20, 30]
+
+
+def test_a_repeated_partition_does_not_hide_a_deletion_of_records(tmp_path, caplog):
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made) as broker:
+            await made.create_topic("t")
+            await leads(broker, "t")
+            client = await made.connect(broker)
+            await client.ask(ApiKey.PRODUCE, 9, produce("t", {0: batch(b"x")}))
+            entries = [{"partition_index": 0, "offset": offset} for offset in (1, 0, 99)]
+            await client.ask(
+                ApiKey.DELETE_RECORDS, 2, {"topics": [{"name": "t", "partitions": entries}], **WAIT}
+            )
+
+    run(scenario())
+    lines = [(line["result"], line["details"]["offsets"]) for line in audit_lines(caplog)]
+    assert lines == [("success", {"0": 1}), ("failure", {"0": 99})]
 
 
 def test_topics_that_are_auto_created_or_named_by_id_are_logged_by_name(tmp_path, caplog):

@@ -16,12 +16,14 @@ import aiokafka
 import confluent_kafka
 import pytest
 from aiokafka.abc import AbstractTokenProvider
+from tests.harness.audit_lines import audit_lines
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.security.issuer import Issuer
 from tests.harness.security.kafka_python_login import produce_with_kafka_python
 from tests.harness.security.tokens import AUDIENCE, NAME, token
 from tests.harness.waiting import HANG_TIMEOUT_S
 
+from strandline_broker import audit
 from strandline_broker.api.brokers import live_brokers
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
@@ -160,13 +162,20 @@ def every_login(test: Callable[..., None]) -> Callable[..., None]:
 def test_a_service_account_logs_in_with_its_token(
     tmp_path: Path, login: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.INFO, audit.logger.name)
     caplog.set_level(logging.DEBUG, "strandline_broker.api.sasl")
 
     async def scenario() -> None:
         async with site(tmp_path) as (broker, issuer):
             assert not await complaint(login, broker, fresh(issuer))
             assert f"User:{NAME} by OAUTHBEARER" in caplog.text
-            assert await complaint(login, broker, fresh(issuer, aud="https://kubernetes.default.svc"))
+            rejected = fresh(issuer, aud="https://kubernetes.default.svc")
+            assert await complaint(login, broker, rejected)
+            lines = [line for line in audit_lines(caplog) if "audience" in line["details"]["reason"]]
+            assert lines[0]["operation"] == (
+                "token request" if login is confluent_login_by_settings else "SASL"
+            )
+            assert rejected.rpartition(".")[2] not in str(lines)
             assert f"not for this cluster, whose audience is '{AUDIENCE}'" in caplog.text
 
     run_on_real_time(scenario())

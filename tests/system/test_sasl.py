@@ -17,10 +17,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.harness.audit_lines import audit_lines
 from tests.harness.in_process import Cluster, cluster, now, run, run_on_real_time, running, until
 from tests.harness.raw_client import Client
 from tests.harness.security.support import ScramClient, entry
 
+from strandline_broker import audit
 from strandline_broker.errors import ErrorCode
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.security.users import ScramMechanism
@@ -310,7 +312,11 @@ def test_clients_that_disconnect_leak_no_state(tmp_path: Path) -> None:
     run_on_real_time(test())
 
 
-def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> None:
+def test_sessions_end_unless_the_client_authenticates_again(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, audit.logger.name)
+
     async def test() -> None:
         async with sasl_broker(tmp_path, connections_max_reauth_ms="1500") as here:
             early, late = await here.connect(), await here.connect()
@@ -328,6 +334,9 @@ def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> N
             late.send(METADATA, 12, EVERYTHING)
             assert await late.closed()
             assert here.closed_for(CloseReason.SESSION_EXPIRED) == 1
+            line = audit_lines(caplog)[-1]
+            assert (line["operation"], line["principal"]) == ("SASL reauthentication", "User:alice")
+            assert "expired" in line["details"]["reason"]
             answer = await login(early, "bob")
             assert answer.error_message == (
                 "Cannot change principals during re-authentication from User.alice: User.bob"

@@ -8,12 +8,12 @@ copied, because they can quote a rejected value.
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from strandline_broker.api.groups import id_of, name_of
-from strandline_broker.audit import Change
+from strandline_broker.audit import Actor, Change
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_broker.cluster.group_config import GROUP_CONFIGS
 from strandline_broker.cluster.topic_config import TABLE
@@ -31,6 +31,8 @@ Body: TypeAlias = Mapping[str, Any]
 _Changes: TypeAlias = Iterator[Change]
 
 PARTITIONS_PER_LINE: Final = 100
+COMMIT_SERIES_GAP_S: Final = 60.0
+MAX_COMMIT_SERIES: Final = 50_000
 REDACTED: Final = "[redacted]"
 _PUBLIC_CONFIGS: Final = frozenset(
     (
@@ -77,12 +79,41 @@ def is_audited(request: Request) -> bool:
     return not getattr(body, "validate_only", False)
 
 
-def record_changes(broker: BrokerApi, request: Request, response: Body) -> None:
+class CommitSeries:
+    """Recognizes the progress of consumers that assign their own partitions, whose commits look like offset resets.
+
+    A series consists of one connection's commits for a partition and group. It ends when the offset decreases, or after
+    `COMMIT_SERIES_GAP_S` without a commit. Only the start of a series is a change, so a forgotten series costs one line.
+    """
+
+    def __init__(self) -> None:
+        # The last offset and its time by series, oldest first. The key has a hash, because names can be long.
+        self._last: OrderedDict[tuple[int, int], tuple[int, float]] = OrderedDict()
+
+    def extend(self, actor: Actor, commit: Change, now: float) -> bool:
+        """Add a successful commit. Return whether it continues a series for each of its partitions."""
+        details: Body = commit.details or {}
+        source = hash((actor, commit.resource_name, details["topic"]))
+        continues = True
+        for index, offset in details["offsets"].items():
+            last = self._last.pop((source, index), None)
+            if last is None or offset < last[0] or now - last[1] > COMMIT_SERIES_GAP_S:
+                continues = False
+            self._last[source, index] = offset, now
+        while len(self._last) > MAX_COMMIT_SERIES:
+            self._last.popitem(last=False)
+        return continues
+
+
+def record_changes(broker: BrokerApi, commits: CommitSeries, request: Request, response: Body) -> None:
     """Write the audit lines of a request for which `is_audited` is true. `response` is empty if there is none."""
     actor = request.connection.actor._replace(client_id=request.client_id)
     operation = request.api_key.display_name
     try:
         for change in DESCRIBERS[request.api_key](request.body, response, broker.view):
+            is_commit = request.api_key is ApiKey.OFFSET_COMMIT and change.code == ErrorCode.NONE
+            if is_commit and commits.extend(actor, change, broker.clock.monotonic()):
+                continue
             if change.code not in _DENIALS:  # `Access` has recorded the denial
                 broker.audit.record_change(actor, operation, change)
     except Exception:
@@ -96,7 +127,11 @@ class _Codes:
 
     def __init__(self, response: Body, rows: Iterable[tuple[object, Body]]) -> None:
         self._error: int | None = response.get("error_code")
-        self._codes = {key: row.get("error_code", ErrorCode.NONE) for key, row in rows}
+        self._codes: dict[object, int] = {}
+        for key, row in rows:
+            # If a request names a resource twice, a failure must not hide a success.
+            if self._codes.get(key) != ErrorCode.NONE:
+                self._codes[key] = row.get("error_code", ErrorCode.NONE)
 
     def __getitem__(self, key: object) -> int | None:
         return self._error or self._codes.get(key)
@@ -166,9 +201,12 @@ def _create_partitions(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _delete_records(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _partition_codes(response, "topics", "name")
-    for topic in body.topics:
-        rows = ((p.partition_index, codes[topic.name, p.partition_index], p.offset) for p in topic.partitions)
+    # Each entry of a repeated partition takes effect and has its own result, so results are matched by position.
+    for position, topic in enumerate(body.topics):
+        codes = _Codes(response, enumerate(response["topics"][position]["partitions"] if response else ()))
+        rows = [(p.partition_index, codes[number], p.offset) for number, p in enumerate(topic.partitions)]
+        # A line keeps a partition's last offset, which must be the highest. -1 means the high watermark.
+        rows.sort(key=lambda row: (row[0], row[2] == -1, row[2]))
         yield from _by_result(Change("Topic", topic.name, None), "offsets", rows)
 
 

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from strandline_broker.api.audited_changes import is_audited, record_changes
+from strandline_broker.api.audited_changes import CommitSeries, is_audited, record_changes
 from strandline_broker.api.authorization import (
     ALTER_CLUSTER,
     ALTER_CLUSTER_CONFIGS,
@@ -292,7 +292,7 @@ class Dispatcher:
         self._frame_handlers = frame_handlers(broker)
         self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
         """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
-        self._record_changes = partial(record_changes, broker)
+        self._record_changes = partial(record_changes, broker, CommitSeries())
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}
