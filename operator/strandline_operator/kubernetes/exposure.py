@@ -15,6 +15,7 @@ from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint
 from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
 from strandline_operator.kubernetes.plan import Key, key_of
+from strandline_operator.kubernetes.services import POD_NAME_LABEL
 
 LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
 """No pod has this label, so a Service that selects it has no endpoints."""
@@ -25,7 +26,10 @@ def withhold_endpoints(
 ) -> list[Object]:
     """Return `desired`, in which the new external Services of outdated pods select nothing."""
     (config,) = (_config_of(obj["spec"]["template"]) for obj in desired if obj["kind"] == "StatefulSet")
-    outdated = [pod for pod in pods if _config_of(pod) != config]
+    # Until the StatefulSet is updated, a pod that is missing now returns with the former template.
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    templates = [] if stateful_set is None else [stateful_set["spec"]["template"]]
+    outdated = [pod for pod in (*pods, *templates) if _config_of(pod) != config]
     ports = {
         listener.port
         for listener in blueprint.listeners
@@ -37,9 +41,9 @@ def withhold_endpoints(
         if obj["kind"] != "Service" or obj["metadata"]["name"] in internal:
             return False
         existing = observed.get(key_of(obj))
-        if existing is not None and LABEL_AWAITING_RESTART not in (existing["spec"].get("selector") or {}):
-            return False  # A Service that already has clients is never interrupted.
         port = obj["spec"]["ports"][0]["targetPort"]
+        if existing is not None and _exposes(existing, port):
+            return False  # A Service that already has clients on this port is never interrupted.
         return port in ports and any(_serves(pod, obj["spec"]["selector"], port) for pod in outdated)
 
     return [_without_endpoints(obj) if must_wait(obj) else obj for obj in desired]
@@ -50,9 +54,18 @@ def _config_of(pod: Object) -> str | None:
     return config
 
 
+def _exposes(service: Object, port: int) -> bool:
+    spec = service["spec"]
+    return LABEL_AWAITING_RESTART not in (spec.get("selector") or {}) and any(
+        entry.get("targetPort") == port for entry in spec.get("ports") or ()
+    )
+
+
 def _serves(pod: Object, selector: Mapping[str, str], port: int) -> bool:
     containers = (pod.get("spec") or {}).get("containers") or ()
-    return selector.items() <= pod["metadata"]["labels"].items() and any(
+    # A template has no pod name, and stands for the pod of every name.
+    labels = {POD_NAME_LABEL: selector.get(POD_NAME_LABEL), **pod["metadata"]["labels"]}
+    return selector.items() <= labels.items() and any(
         entry["containerPort"] == port for container in containers for entry in container.get("ports") or ()
     )
 

@@ -13,6 +13,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 from strandline_broker.cluster.kubernetes_api import Denied
 from strandline_operator.controller.conditions import conditions
 from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
+from strandline_operator.kubernetes.exposure import LABEL_AWAITING_RESTART
 from strandline_operator.kubernetes.services import POD_NAME_LABEL
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
@@ -110,6 +111,23 @@ def test_a_new_load_balancer_reaches_only_brokers_that_require_authentication():
             await b.respec(listeners=[exposed | {"authentication": {"type": "tls"}}])
             await until(b, lambda: b.api.objects[ROOT]["spec"]["template"] != before)
             assert [reached(b, name) for name in names] == [2, 1, 1, 2], "later restarts interrupt no client"
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("is_exposed", [False, True])
+def test_no_service_leads_to_an_open_port_of_a_pod_that_is_about_to_be_recreated(is_exposed):
+    secure = {"name": "OUT", "type": "LoadBalancer", "authentication": {"type": "scram-sha-512"}}
+    listeners = [{"name": "APP", "port": 9092}, *([secure | {"port": 9094}] if is_exposed else [])]
+
+    async def scenario():
+        async with bench(listeners=listeners) as b:
+            await until(b, lambda: ROOT in b.api.objects)
+            await b.respec(listeners=[secure | {"port": 9092, "tls": {"secretName": "tls"}}])
+            await until(b, lambda: "there is no Secret tls" in str(b.conditions()))
+            for name in ("demo-bootstrap-out", "demo-broker-0-out"):
+                spec = b.service(name)["spec"]
+                assert spec["ports"][0]["targetPort"] != 9092 or LABEL_AWAITING_RESTART in spec["selector"]
 
     virtual_run.run(scenario())
 
