@@ -18,6 +18,7 @@ from strandline_broker.log.names import (
     LOG_START_CHECKPOINT,
     PARTITION_METADATA,
     SNAPSHOT_SUFFIX,
+    TIER_HOLDS,
     TIER_LOG_START,
     file_name,
 )
@@ -36,6 +37,7 @@ _TEXT_FILES: Final = (
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
     TIER_LOG_START,
+    TIER_HOLDS,
     COMPACTION_HISTORY,
 )
 
@@ -90,5 +92,7 @@ def _rewrite(log: Log, name: str, topic_id: UUID) -> None:
         log.changes.add(write, failed=warn, background=True)
     elif name == TIER_LOG_START and log.tier is not None:
         log.changes.add(log.tier.store_again, failed=warn, background=True)
+    elif name == TIER_HOLDS and log.tier is not None:
+        log.changes.add(log.tier.store_holds, failed=warn, background=True)
     elif name == LOG_START_CHECKPOINT:
         log.store_start_again()

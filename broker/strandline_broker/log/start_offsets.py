@@ -50,6 +50,13 @@ def read_local_start(disk: Disk, directory: str, checkpointed: int, *, clean: bo
 
 def read_tier(disk: Disk, directory: str, local_start: int) -> LogTier | None:
     """Return the tiering state of a partition, or None if it is not tiered. Raises DiskError."""
+    tier = _read_tier_start(disk, directory, local_start)
+    if tier is not None:
+        tier.load_holds(local_start)
+    return tier
+
+
+def _read_tier_start(disk: Disk, directory: str, local_start: int) -> LogTier | None:
     path = f"{directory}/{TIER_LOG_START}"
     try:
         offset = read_single_offset(disk, path)

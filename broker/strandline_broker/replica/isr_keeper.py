@@ -249,6 +249,8 @@ class IsrKeeper:
         else:
             new = state
             for follower in leadership.joiners(live, partition.high_watermark, now):
+                if _must_await_repair(partition, state, follower.broker_id):
+                    continue
                 grown = grow_isr(
                     new,
                     follower,
@@ -349,6 +351,14 @@ class IsrKeeper:
             unknown = self._unknown_outcomes.setdefault((slice_.topic_id, index), [])
             if state not in unknown:
                 unknown.append(state)
+
+
+def _must_await_repair(partition: Partition, state: PartitionState, broker_id: int) -> bool:
+    """Return whether an added replica must stay out of the ISR, so that its reassignment drops no held records."""
+    if partition.tier is None or not state.removing or broker_id not in state.adding:
+        return False
+    followers = (member for member in state.isr_ids if member != state.leader)
+    return partition.tier.lacks_held_records(broker_id, followers)
 
 
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:

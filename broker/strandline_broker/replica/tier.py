@@ -7,18 +7,22 @@ error instead of a wrong log start offset or OFFSET_OUT_OF_RANGE. A follower rel
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.config import LONG_MAX
 from strandline_broker.wire.fetch import NO_GUARD, TierUpdate
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.tier import LogTier
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.fetch import DeletionGuard, TierStart
+
+logger = logging.getLogger(__name__)
 
 
 class Renewal(NamedTuple):
@@ -154,7 +158,7 @@ class PartitionTier:
     def learn(self, update: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
         uploaded_end = update.tiered_through
-        self._bounds.set_guard(update.guard, self._log.start_offset)
+        self._apply_guard(update.guard)
         if not self._log.config.compact:
             self._bounds.raise_tiered_through(update.tiered_through)
         elif update.ages:
@@ -260,8 +264,29 @@ class PartitionTier:
 
     def _set_guard(self, guard: DeletionGuard) -> None:
         if guard != self.guard:
-            self._bounds.set_guard(guard, self._log.start_offset)
+            self._apply_guard(guard)
             self._moved()
+
+    def _apply_guard(self, guard: DeletionGuard) -> None:
+        bounds, former = self._bounds, self.guard
+        bounds.set_guard(guard, self._log.start_offset)
+        if guard.holds != former.holds:
+            self._log.changes.add(bounds.store_holds, failed=self._warn_of_unstored_holds, background=True)
+
+    def _warn_of_unstored_holds(self, error: OSError) -> None:
+        logger.error("%s: cannot store the holds, so a restart forgets them: %s", self._log.directory, error)
+
+    def lacks_held_records(self, broker_id: int, in_sync_followers: Iterable[int]) -> bool:
+        """On the leader, return whether a follower lacks records that the bucket has lost and an in-sync replica has.
+
+        An in-sync follower that has not reported its local start may have any record.
+        """
+        if not self.guard.holds:
+            return False
+        starts = [self.follower_starts.get(follower, 0) for follower in in_sync_followers]
+        oldest = max(self.log_start, min([self._log.start_offset, *starts]))
+        needed = [max(start, oldest) for start, end in self.guard.holds if end > oldest]
+        return bool(needed) and self.follower_starts.get(broker_id, LONG_MAX) > min(needed)
 
     # -- the log start -------------------------------------------------------------------------------------------------
 

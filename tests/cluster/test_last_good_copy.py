@@ -1,0 +1,130 @@
+"""Restarts, elections and reassignments keep the only good copy of records until it has repaired the others."""
+
+import asyncio
+
+import pytest
+from tests.harness.damage import files, flip_in, losses
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.tiered_trio import CONFIG, read_all, texts, tier, write
+from tests.harness.trio import TOPIC, ask, states, trio
+
+from strandline_broker.log.retention import delete_oldest
+from strandline_broker.wire.apis import ApiKey
+
+COUNT = 30
+KEEP = CONFIG | {"local.retention.bytes": "-1", "local.retention.ms": "-1", "internal.segment.bytes": "2000"}
+SETTINGS = {"tiering_scrub_interval_ms": "2000", "log_retention_check_interval_ms": "500"}
+
+
+class DeniedUploads:
+    def draw(self, operation, key):
+        return Fault(Kind.REFUSED) if operation == "put" and key.endswith(".seg") else None
+
+
+async def filled(three, replicas):
+    await three.made.create_topic(TOPIC, replicas=replicas, config=KEEP)
+    await three.in_sync(replicas)
+    await write(three, 0, COUNT)
+    return states(three)[0].replicas
+
+
+async def lose_object(three, bucket, store, offloaded=()):
+    """Remove the object of the records 5 to 9, which the `offloaded` replicas lack too, and block its repair."""
+    replicas = states(three)[0].replicas
+    await until(lambda: all(tier(three, n).tiered_through >= COUNT - 5 for n in replicas))
+    for broker_id in offloaded:
+        delete_oldest(three.partition(broker_id).log, 4)
+    store.plan = DeniedUploads()
+    del bucket.objects[sorted(key for key in bucket.objects if key.endswith(".seg"))[1]]
+    await until(lambda: all(tier(three, n).guard.holds for n in replicas))
+
+
+async def reassign(three, target):
+    partitions = [{"partition_index": 0, "replicas": target}]
+    body = {"topics": [{"name": TOPIC, "partitions": partitions}], "timeout": 5000}
+    await ask(three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
+
+
+@pytest.mark.parametrize("event", ["election", "restart", "flipped file", "truncated file"])
+def test_a_hold_survives(tmp_path, event):
+    async def scenario():
+        bucket = MemoryStore()
+        store = FaultyStore(bucket)
+        async with trio(tmp_path, bucket=store, **SETTINGS) as three:
+            *others, holder = await filled(three, 3)
+            await lose_object(three, bucket, store, others)
+            await asyncio.sleep(3)
+            restarted = [three.leader().config.broker_id] if event == "election" else [holder, *others]
+            for broker_id in restarted:
+                await three.crash(broker_id)
+            for path, inode in files(three, holder).items():
+                if path.endswith("tier-holds") and event.endswith("file"):
+                    inode.flip(4) if event == "flipped file" else inode.truncate(4)
+            await asyncio.gather(*(three.start(n, tiering_scrub_interval_ms="3600000") for n in restarted))
+            await until(lambda: three.partition(holder) is not None)
+            for _ in range(50):
+                # A broker whose disk is filling up deletes everything below this offset.
+                assert three.partition(holder).log.tier.deletable_end <= 5
+                await asyncio.sleep(0.1)
+            store.plan = None
+            await until(lambda: not any(tier(three, n).guard.holds for n in three.brokers))
+            assert await read_all(three, three.leader()) == texts(0, COUNT)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("found", ["before the move", "during the move"])
+def test_a_move_keeps_the_records_of_a_lost_object(tmp_path, found):
+    async def scenario():
+        bucket = MemoryStore()
+        store = FaultyStore(bucket)
+        async with trio(tmp_path, bucket=store, **SETTINGS) as three:
+            (old,) = await filled(three, 1)
+            first = (old + 1) % 3
+            if found == "before the move":
+                await lose_object(three, bucket, store)
+                await reassign(three, [first])
+            else:
+                await until(lambda: tier(three, old).tiered_through >= COUNT - 5)
+                keeper = three.brokers[old].replication.keeper
+                with pytest.MonkeyPatch.context() as patch:
+                    patch.setattr(keeper, "_decide", lambda *_: None)  # delays the ISR change
+                    await reassign(three, [first])
+                    await until(lambda: three.log_ends().get(first) == COUNT)
+                    await lose_object(three, bucket, store)
+            await asyncio.sleep(10)
+            store.plan = None
+            await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
+            await until(lambda: not tier(three, first).guard.holds)
+            assert await read_all(three, three.brokers[first]) == texts(0, COUNT)
+
+    run(scenario())
+
+
+def test_a_move_repairs_the_remaining_replica_before_it_drops_the_good_one(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader, good = await filled(three, 2)
+            flip_in(three, leader, texts(7, 8)[0][:14])
+            await reassign(three, [leader, 3 - leader - good])
+            await until(lambda: not three.made.disk(good).exists(f"{TOPIC}-0"))
+            assert await read_all(three, three.leader()) == texts(0, COUNT)
+            assert not losses(three)
+
+    run(scenario())
+
+
+def test_a_damaged_new_leader_is_repaired_from_the_added_replica(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            old, damaged = await filled(three, 2)
+            flip_in(three, damaged, texts(7, 8)[0][:14])
+            await reassign(three, [damaged, 3 - old - damaged])
+            await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
+            await three.brokers[damaged].scrub.scrub()
+            await until(lambda: not three.partition(damaged).log.damage)
+            assert await read_all(three, three.brokers[damaged]) == texts(0, COUNT)
+
+    run(scenario())
