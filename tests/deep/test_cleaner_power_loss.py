@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from itertools import product
 from uuid import UUID
 
 import pytest
@@ -184,13 +185,14 @@ def _with_a_decided_swap(seed: int, nth: int) -> World:
     """Return a world whose machine stopped when the `nth` replacement was decided, and the old segments were there."""
     world = World(seed)
     _small_segments(world)
-    seen = 0
+    renamed, is_synced = 0, False
 
     def hook(count: int, name: str, path: str) -> None:
-        nonlocal seen
-        seen += name == "sync_dir"
-        if seen == 2 * nth - 1 and name != "sync_dir":
+        nonlocal renamed, is_synced
+        if is_synced:
             raise PowerLoss("the directory with the new names is synced")
+        renamed += name == "rename" and ".log.cleaned" in path
+        is_synced = renamed == nth and name == "sync_dir"
 
     cleaning = prepare(world.log, now_ms=RETENTION_OVER_MS)
     world.disk.on_operation = hook
@@ -200,20 +202,31 @@ def _with_a_decided_swap(seed: int, nth: int) -> World:
     return world
 
 
+def _retire_first_original(world: World) -> None:
+    directory = world.log.directory
+    swap = max(name for name in world.disk.listdir(directory) if name.endswith(".log.swap"))
+    original = f"{directory}/{swap.removesuffix('.swap')}"
+    world.disk.rename(original, f"{original}.deleted")
+    world.disk.sync_dir(directory)
+
+
 @pytest.mark.parametrize("seed", seeds(4, in_slice=1))
 def test_power_failure_at_every_step_of_completing_a_swap(seed: int) -> None:
+    """Recovery may undo a swap whose originals are all in place. It must complete one that has retired an original."""
     completed = 0
-    for way in range(6):
+    for way, is_retiring in product(range(6), (False, True)):
         step, done = 0, False
         while not done:
             step += 1
             world = _with_a_decided_swap(seed, 1 + way % 2)
+            if is_retiring:
+                _retire_first_original(world)
             world.disk.on_operation = _stop_at(step)
             try:
                 world.logs = world.open()
                 done = True
             except PowerLoss:
-                completed += 1
+                completed += is_retiring
             world.disk = world.disk.crash(random.Random(way), torn=way > 1)
             world.logs = world.open()
             world.check()

@@ -28,8 +28,8 @@ are steps of `Log.changes`, which orders them with a truncation. Each replacemen
     |---------|------|------------------------|
     | worker | write and sync `X.log.cleaned` and its indexes | removes the `.cleaned` files |
     | `changes` | rename them to `.swap`, the log file last | undoes or completes the swap |
-    | worker | sync the directory | completes the swap |
-    | loop | add the segment to the log | completes the swap |
+    | worker | sync the directory | undoes or completes the swap |
+    | loop | add the segment to the log | undoes or completes the swap |
     | `changes` | rename the old files to `.deleted` | completes the swap |
     | worker | sync the directory, remove the `.deleted` files | completes the swap |
     | `changes` | drop the `.swap` suffix | completes the swap |

@@ -15,8 +15,8 @@ the older segment was lost at a batch boundary. Kafka's compaction leaves such g
 last batch, even if empty, and therefore its end offset.
 
 Recovery first completes or undoes any segment swap that a crash interrupted (`cleaner.py` lists the steps). A `.log.swap`
-file was synced before it got that name, and it replaces everything from its base offset to its end. `.cleaned` files, and
-`.swap` indexes without a log file, are removed.
+file was synced before it got that name, and it replaces everything from its base offset to its end, if the names of the
+other segments confirm that end. `.cleaned` files, and `.swap` indexes without a log file, are removed.
 
 Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSegment.recover`,
 `UnifiedLog.rebuildProducerState`.
@@ -57,7 +57,7 @@ from strandline_broker.log.names import (
     split_name,
 )
 from strandline_broker.log.producers import ProducerState, load_producers
-from strandline_broker.log.scan import CorruptBatch, iter_headers
+from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.start_offsets import read_local_start, read_tier
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
@@ -585,8 +585,8 @@ def _rewrite_range(disk: Disk, path: str, start: int, end: int) -> None:
 def complete_swaps(files: FileCache, directory: str) -> bool:
     """Complete all pending segment swaps, and return whether the directory needs a sync. Raises DiskError.
 
-    Each `.log.swap` file replaces the segments that it covers. A corrupt one is discarded if its first original segment
-    still exists. This is safe to repeat after a crash at any point.
+    Each `.log.swap` file replaces the segments that it covers, unless `_replaced_end` prefers the originals.
+    This is safe to repeat after a crash at any point.
     """
     disk = files.disk
     names = disk.listdir(directory)
@@ -603,9 +603,9 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         base, kind = split_name(name)
         if kind != LOG_SUFFIX + SWAP_SUFFIX or base < end:
             continue
-        is_intact, found_end = _end_of(files, f"{directory}/{name}", base)
-        if not is_intact and any(entry == file_name(base, LOG_SUFFIX) for _, entry in plain):
-            logger.error("%s/%s is corrupt; keeping the original segments", directory, name)
+        found_end = _replaced_end(files, f"{directory}/{name}", base, names)
+        if found_end is None:
+            logger.warning("%s/%s may be corrupt; keeping the original segments", directory, name)
             continue
         end = found_end
         logger.info("%s/%s replaces the segments that start in [%d, %d)", directory, name, base, end)
@@ -627,14 +627,47 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
     return bool(swapped_bases)
 
 
-def _end_of(files: FileCache, path: str, base_offset: int) -> tuple[bool, int]:
-    """Scan a segment file. Return whether it is non-empty and fully readable, and the offset after its last batch."""
+def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str]) -> int | None:
+    """Return the offset below which a `.swap` file replaces segments, or None if the file must be discarded.
+
+    The offset of the last batch has no checksum. It is checked against the file names, because a replacement ends where
+    the next segment begins. If one flipped bit could explain that match too, the state of the original segments decides.
+    """
+    kinds = [split_name(name) for name in names]
+    has_first = (base_offset, LOG_SUFFIX) in kinds
+    is_retiring = any(offset >= base_offset and kind == LOG_SUFFIX + DELETED_SUFFIX for offset, kind in kinds)
+    previous_end, last = _last_batch(files, path, base_offset)
+    if last is None:
+        return None if has_first else previous_end
+    bases = {offset for offset, kind in kinds if kind in (LOG_SUFFIX, LOG_SUFFIX + SWAP_SUFFIX)}
+    length = last.next_offset - last.base_offset
+    starts = {last.base_offset, *(last.base_offset & ~(1 << bit) for bit in range(63))}
+    ends = {start + length for start in starts if start >= previous_end} & bases
+    if last.next_offset in ends and (len(ends) == 1 or is_retiring):
+        return last.next_offset
+    # The originals are removed only after all of them have durably been renamed to `.deleted`.
+    if has_first and not is_retiring:
+        return None
+    return min(ends, default=previous_end + length)
+
+
+def _last_batch(files: FileCache, path: str, base_offset: int) -> tuple[int, BatchHeader | None]:
+    """Scan a segment file. Return its last batch and the offset after the batch before that one.
+
+    If the file is empty or corrupt, return None and the highest offset that a later batch confirms.
+    """
     file = files.disk.open(path)
-    end = base_offset
+    previous_end, last = base_offset, None
     try:
-        for _, header in iter_headers(file, 0, file.size()):
-            end = header.next_offset
+        for position, header in iter_verified(file, 0, file.size()):
+            if last is not None:
+                if header.base_offset < last.next_offset:
+                    raise CorruptBatch(path, position, f"offset {header.base_offset} is out of order")
+                previous_end = last.next_offset
+            last = header
     except CorruptBatch as error:
         logger.warning("%s", error)
-        return False, end
-    return end > base_offset, end
+        return previous_end, None
+    finally:
+        file.close()
+    return previous_end, last

@@ -23,6 +23,7 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire.batch import iter_batches
 
 CONFIG = LogConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=500, index_interval_bytes=100)
 KEY = ("t", 0)
@@ -355,3 +356,31 @@ class TestCheckpoint:
         logs, log = managed(disk.kill())
         assert log.end_offset < 36
         assert logs.cleaned == read_offsets(logs._disk, CLEANER_OFFSETS) == {KEY: 0}
+
+
+@pytest.mark.parametrize("step", [2, 3], ids=["originals in place", "originals removed"])
+@pytest.mark.parametrize("bit", [0, 1, 2, 3, 4, 5, 20])
+def test_a_flipped_offset_in_a_swap_file_deletes_no_other_segment(step: int, bit: int) -> None:
+    disk = SimDisk()
+    logs, log = managed(disk)
+    for number in range(40):
+        append(log, keyed([(b"k%d" % max(number, 1), b"value")]))
+        if number % 4 == 3:
+            log.roll(NOW_MS)
+    log.sync()
+    logs.checkpoint().write()
+    steps = prepare(log).steps()
+    work = next(steps)
+    for _ in range(step):
+        work = steps.send(work())
+    work()
+    log.fail("crashed")  # leaves the swap to the next recovery
+    steps.close()
+    crashed = disk.kill()
+    (swap,) = [f"t-0/{name}" for name in crashed.listdir("t-0") if name.endswith(".log.swap")]
+    data = bytearray(crashed.read_bytes(swap))
+    position, last = list(iter_batches(bytes(data)))[-1]
+    data[position : position + 8] = (last.base_offset ^ 1 << bit).to_bytes(8)
+    crashed.write_atomic(swap, bytes(data))
+    later = {segment.base_offset for segment in log.segments if segment.base_offset >= last.next_offset}
+    assert later <= {segment.base_offset for segment in managed(crashed)[1].segments}
