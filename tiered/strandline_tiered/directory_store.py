@@ -52,8 +52,11 @@ class DirectoryStore:
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(root).absolute()
-        self._durable: dict[Path, int] = {}
-        """Directories whose own entries are synced. The inode reveals whether another process has recreated one."""
+        self._durable: dict[str, int] = {}
+        """Directories whose own entries are synced. The inode reveals whether another process has recreated one.
+
+        The keys are strings, because a `Path` is several times as large and may outlive its topic here.
+        """
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
@@ -148,7 +151,7 @@ class DirectoryStore:
                 move(temporary, path)
             except FileNotFoundError:
                 for folder in takewhile(lambda parent: not parent.exists(), path.parents):
-                    self._durable.pop(folder, None)  # a new directory may reuse the inode of a removed one
+                    self._durable.pop(str(folder), None)  # a new directory may reuse a removed one's inode
                 with contextlib.suppress(FileNotFoundError, FileExistsError):
                     path.parent.mkdir(parents=True)
             else:
@@ -158,15 +161,15 @@ class DirectoryStore:
 
     def _sync_names(self, directory: Path) -> None:
         """Sync the directory of a new file, and its ancestors, which may also be new."""
-        found: dict[Path, int] = {}
+        found: dict[str, int] = {}
         for folder in (directory, *directory.parents):
             descriptor = os.open(folder, os.O_RDONLY)
             try:
                 os.fsync(descriptor)
-                found[folder] = os.fstat(descriptor).st_ino
+                found[str(folder)] = os.fstat(descriptor).st_ino
             finally:
                 os.close(descriptor)
-            if folder == self._root or self._durable.get(folder) == found[folder]:
+            if folder == self._root or self._durable.get(str(folder)) == found[str(folder)]:
                 break
         if len(self._durable) + len(found) > _MAX_SYNCED_DIRECTORIES:
             self._durable.clear()

@@ -169,6 +169,8 @@ class RemoteReader:
 
     def _discard(self, is_obsolete: Callable[[str], bool]) -> None:
         self._cache.discard_objects(is_obsolete)
+        for name in [name for name in self._streams if is_obsolete(name.key)]:
+            del self._streams[name]
         if self._disk is not None:
             self._disk.discard_objects(is_obsolete)
 

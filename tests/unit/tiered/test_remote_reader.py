@@ -361,6 +361,7 @@ def test_only_the_chunks_of_purged_topics_are_dropped() -> None:
                 await reader.read(stored._replace(key=key), 0, 10)
             assert {key for key, _, _ in bucket.requests} == set(uncached)
             reader.forget_topics({UUID(int=1)})
+            assert {name.key for name in reader._streams} == {keys[1]}
 
     virtually(scenario)
 
