@@ -33,6 +33,7 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.randomness import system_random
 from strandline_broker.seams.threads import SystemThreads, quick_switches
+from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import read_boot_id
 from strandline_broker.wire import cold
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 _RETAINED_BYTES = 64 << 20
 
 
@@ -52,7 +54,7 @@ def run(config: BrokerConfig) -> int:
     """Run one broker until SIGTERM or SIGINT. Return the exit code: 0 after a clean stop, 1 after a reported failure."""
     _configure_logging(config.log_level)
     warn_of_open_listeners(config)
-    _keep_memory_mapped()
+    configure_malloc()
     raise_gc_threshold()
     if not config.core_dumps:
         # A core dump would contain records, the inter-broker token and the bucket's credentials.
@@ -75,12 +77,18 @@ def _configure_logging(level: str) -> None:
     audit.logger.setLevel(logging.INFO)  # `log_level` cannot turn the audit log off
 
 
-def _keep_memory_mapped() -> None:
-    """Make malloc retain large buffers, which avoids new page faults for every megabyte received."""
+def configure_malloc() -> None:
+    """Make malloc retain large buffers, in one arena for all threads. Call this before any thread starts.
+
+    Retained buffers avoid new page faults for every megabyte received. By default glibc spreads threads over eight arenas
+    per core. Each arena would retain its own peak, so the process would grow whenever another thread first needs a large
+    buffer. More arenas save little lock contention here, because most allocations already hold the GIL.
+    """
     try:
         libc = ctypes.CDLL(None)
         libc.mallopt(_M_MMAP_THRESHOLD, _RETAINED_BYTES)
         libc.mallopt(_M_TRIM_THRESHOLD, _RETAINED_BYTES)
+        libc.mallopt(_M_ARENA_MAX, 1)
     except (OSError, AttributeError):
         logger.debug("no mallopt in this C library")
 
@@ -161,6 +169,7 @@ async def _run_broker(
     logger.info("broker %d is running", config.broker_id)
     await preparation.begin()
     broker.tasks.keep(broker.loop_delay.run)
+    broker.tasks.every(reclaimer.CHECK_INTERVAL_S, reclaimer.Reclaimer(broker.view).reclaim_memory)
     await ending
     if preparation.http is not None:
         await preparation.http.stop()

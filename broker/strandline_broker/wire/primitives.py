@@ -223,10 +223,19 @@ def _encode_compact_string(value: str) -> bytes:
     return encode_uvarint(len(data) + 1) + data
 
 
-encode_string: Callable[[str], bytes] = _EncodedStrings(_encode_string).__getitem__
+_strings = _EncodedStrings(_encode_string)
+_compact_strings = _EncodedStrings(_encode_compact_string)
+
+encode_string: Callable[[str], bytes] = _strings.__getitem__
 """Encode a string with an int16 length."""
-encode_compact_string: Callable[[str], bytes] = _EncodedStrings(_encode_compact_string).__getitem__
+encode_compact_string: Callable[[str], bytes] = _compact_strings.__getitem__
 """Encode a compact string."""
+
+
+def clear_cached_strings() -> None:
+    """Empty the caches of encoded strings."""
+    _strings.clear()
+    _compact_strings.clear()
 
 
 def encode_nullable_string(value: str | None) -> bytes:

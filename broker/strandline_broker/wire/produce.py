@@ -303,6 +303,11 @@ def _single_partition_layout(version: int, key: TopicKey) -> tuple[Callable[...,
     return layout.pack, layout.size - INT32.size, topic
 
 
+def clear_cached_layouts() -> None:
+    """Empty the cache of response layouts, which has an entry for each topic."""
+    _single_partition_layout.cache_clear()
+
+
 def _encode_rejection(version: int, rejection: Rejection) -> bytes:
     """Encode record errors, message and leader of a partition for flexible versions."""
     message, errors, leader = rejection

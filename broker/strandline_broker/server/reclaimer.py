@@ -1,0 +1,49 @@
+"""Frees the memory that purged topics leave behind. Only `run` uses this, because it affects the whole process.
+
+A closed replica is a reference cycle of about 150 objects. Python frees an old cycle only in a full collection, which is
+hours away at the broker's collection threshold. The caches that are keyed by names and ids are sized for a large cluster,
+so in a small one they keep the entries of deleted topics and groups for as long.
+"""
+
+from __future__ import annotations
+
+import gc
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.cluster import internal_topics, json_patch
+from strandline_broker.wire import primitives, produce
+
+if TYPE_CHECKING:
+    from uuid import UUID
+
+    from strandline_broker.cluster.view import ClusterView
+
+CHECK_INTERVAL_S: Final = 10.0
+MIN_PURGED_TOPICS: Final = 32
+_PARTITIONS_PER_PURGED_TOPIC: Final = 4
+"""A full collection pauses the broker in proportion to its partitions, so a larger cluster waits for more purges."""
+
+
+class Reclaimer:
+    """Clears the caches and runs a full collection once enough topics have been purged."""
+
+    def __init__(self, view: ClusterView) -> None:
+        self._view = view
+        self._reclaimed_ids: frozenset[UUID] = view.purged_ids
+        """The topics that were already purged at the last collection."""
+
+    async def reclaim_memory(self) -> None:
+        """Reclaim the memory of purged topics if that is worth the pause. Call this every `CHECK_INTERVAL_S`."""
+        purged = len(self._view.purged_ids - self._reclaimed_ids)
+        if purged < MIN_PURGED_TOPICS:
+            return
+        partitions = sum(len(part.partitions) for part in self._view.partition_sets())
+        if purged * _PARTITIONS_PER_PURGED_TOPIC < partitions:
+            return
+        self._reclaimed_ids = self._view.purged_ids
+        primitives.clear_cached_strings()
+        produce.clear_cached_layouts()
+        internal_topics.partition_for.cache_clear()
+        internal_topics.share_partition_for.cache_clear()
+        json_patch.parse.cache_clear()
+        gc.collect()

@@ -1,0 +1,48 @@
+"""The memory that purged topics leave behind is freed, but not with a full collection for every purge."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from types import SimpleNamespace
+from uuid import UUID
+
+import pytest
+
+from strandline_broker.cluster.internal_topics import partition_for
+from strandline_broker.seams.collector import gc_disabled
+from strandline_broker.server.reclaimer import MIN_PURGED_TOPICS, Reclaimer
+from strandline_broker.wire.primitives import encode_compact_string
+
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+
+def ids(count):
+    return frozenset(UUID(int=number) for number in range(count))
+
+
+@pytest.mark.parametrize(
+    ("partitions", "purged", "is_freed"),
+    [(1, MIN_PURGED_TOPICS - 1, False), (1, MIN_PURGED_TOPICS, True), (1000, 249, False), (1000, 250, True)],
+)
+def test_cycles_and_cached_names_are_freed_once_enough_topics_are_purged(partitions, purged, is_freed):
+    sets = [SimpleNamespace(partitions=range(partitions))]
+    view = SimpleNamespace(purged_ids=ids(500), partition_sets=lambda: sets)
+    reclaimer = Reclaimer(view)
+    view.purged_ids = ids(500 + purged)
+    for expected in (is_freed, False):  # the same purges do not cause a second collection
+        with gc_disabled():
+            cycle = Cycle()
+            gc.collect(1)  # moves the cycle to the oldest generation
+            reference = weakref.ref(cycle)
+            del cycle
+            encoded = encode_compact_string("deleted-topic")
+            partition_for("deleted-group", 50)
+            asyncio.run(reclaimer.reclaim_memory())
+            assert (reference() is None) == expected
+        assert (encode_compact_string("deleted-topic") is not encoded) == expected
+        assert (partition_for.cache_info().currsize == 0) == expected
