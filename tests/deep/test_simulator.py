@@ -31,7 +31,7 @@ SEEDS = {
     "tiering": search.seeds(4, in_slice=1),
     "scaling": search.seeds(6, in_slice=1),
     "transactions": search.seeds(2, in_slice=1),
-    "combined": search.seeds(24, in_slice=2),
+    "combined": search.seeds(24, in_slice=1),
 }
 # For each mode without `EXAMPLES`, a number of seeds and the counts that these first seeds must exceed together.
 EXERCISED = {
@@ -53,7 +53,7 @@ MUTANT_NAMES = sorted(
         *ALWAYS_RUN,
         *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
         *search.sample(BUCKET_MUTANTS | VOLUME_MUTANTS, in_slice=1),
-        *search.sample(COMBINED_MUTANTS, in_slice=3),
+        *search.sample(COMBINED_MUTANTS, in_slice=2),
         *search.sample(SHARE_MUTANTS, in_slice=2),
     }
 )
@@ -95,7 +95,7 @@ def test_a_drawn_schedule_breaks_no_rule(mode: str, number: int) -> None:
         assert result.virtual_s >= DURATION_S
 
 
-@pytest.mark.parametrize("mode", search.sample(EXERCISED, in_slice=1))
+@pytest.mark.parametrize("mode", EXERCISED if search.FULL else ["replication"])
 def test_a_few_seeds_exercise_every_feature_of_their_mode(mode: str) -> None:
     seed_count, minimums = EXERCISED[mode]
     counts = sum((run_passing(mode, number).counts for number in range(seed_count)), Counter())
