@@ -1,0 +1,152 @@
+"""The codec for AppendMirrored, Strandline's own request that copies batches with their offsets into a following topic.
+
+The request is not advertised. It has version 0, request header version 1 and response header version 0. Its layout and its
+error codes are in docs/formats.md, and its rules are in design section 6.8. The broker decodes requests and encodes
+responses. The copier of a mirror does the opposite.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from strandline_broker.errors import DecodeError, EncodeError, ErrorCode
+from strandline_broker.wire.primitives import (
+    INT32,
+    MALFORMED,
+    Buffer,
+    encode_nullable_string,
+    encode_string,
+    read_array_length,
+    read_nullable_string,
+    read_string,
+)
+
+APPEND_MIRRORED_KEY: Final = 10_001
+VERSION: Final = 0
+MAX_PARTITIONS: Final = 2_000
+"""Most partitions in one request."""
+QUERY: Final = -1
+"""As `expected_end`: change nothing, and only report the partition's offsets."""
+MIRRORED_PRODUCER_BIT: Final = 1 << 62
+"""The leader sets this bit in every copied producer id. The ids of this cluster's own producers are below it."""
+
+_TWO_INT32: Final = struct.Struct(">ii")
+_APPEND: Final = struct.Struct(">16siqqi")
+_RESULT: Final = struct.Struct(">16sihqqqqi")
+_MAX_MESSAGE_CHARACTERS: Final = 1_000
+
+
+class MirroredAppend(NamedTuple):
+    """The batches for one partition."""
+
+    topic_id: bytes
+    """The id of the target topic, as 16 bytes."""
+    partition: int
+    source: str
+    """The `mirror.source` that the target topic must have."""
+    expected_end: int
+    """The log end offset that the target partition must have, or `QUERY`."""
+    source_log_start: int
+    """The source's log start offset. A log that ends at offset 0 first moves there."""
+    records: Buffer = b""
+    """Whole batches as the source stores them, in offset order, from `expected_end` on. There may be gaps."""
+
+
+class AppendMirroredRequest(NamedTuple):
+    """A request. The leader waits up to `timeout_ms` for the in-sync replicas."""
+
+    timeout_ms: int
+    appends: Sequence[MirroredAppend]
+
+
+class MirroredResult(NamedTuple):
+    """The outcome for one partition. The offsets and the epoch are -1 unless the caller reached the serving leader."""
+
+    topic_id: bytes
+    partition: int
+    error_code: ErrorCode
+    log_end: int = -1
+    high_watermark: int = -1
+    last_stable_offset: int = -1
+    log_start: int = -1
+    leader_epoch: int = -1
+    error_message: str | None = None
+
+
+class AppendMirroredResponse(NamedTuple):
+    """A response, with one result for each append of the request, in the same order."""
+
+    throttle_time_ms: int
+    results: Sequence[MirroredResult]
+
+
+def encode_request_body(request: AppendMirroredRequest) -> bytes:
+    """Encode a request without its header. Raises EncodeError."""
+    try:
+        parts: list[Buffer] = [_TWO_INT32.pack(request.timeout_ms, len(request.appends))]
+        for topic_id, partition, source, expected_end, source_log_start, records in request.appends:
+            fixed = _APPEND.pack(topic_id, partition, expected_end, source_log_start, len(records))
+            parts += (fixed, encode_string(source), records)
+    except struct.error as error:
+        raise EncodeError(f"AppendMirrored request: {error}") from error
+    return b"".join(parts)
+
+
+def decode_request(frame: memoryview, body_offset: int) -> AppendMirroredRequest:
+    """Decode the body of a request. The records are views into `frame`. Raises DecodeError."""
+    appends = []
+    try:
+        (timeout_ms,) = INT32.unpack_from(frame, body_offset)
+        count, pos = read_array_length(frame, body_offset + INT32.size, _APPEND.size)
+        if not 0 <= count <= MAX_PARTITIONS:
+            raise DecodeError(f"AppendMirrored names {count} partitions; the limit is {MAX_PARTITIONS}")
+        for _ in range(count):
+            topic_id, partition, expected_end, source_log_start, size = _APPEND.unpack_from(frame, pos)
+            source, pos = read_string(frame, pos + _APPEND.size)
+            if not 0 <= size <= len(frame) - pos:
+                raise DecodeError(f"{size} bytes of records where {len(frame) - pos} are left")
+            records, pos = frame[pos : pos + size], pos + size
+            appends.append(
+                MirroredAppend(topic_id, partition, source, expected_end, source_log_start, records)
+            )
+    except MALFORMED as error:
+        raise DecodeError(f"malformed AppendMirrored request: {error}") from error
+    return AppendMirroredRequest(timeout_ms, appends)
+
+
+def encode_response(correlation_id: int, response: AppendMirroredResponse) -> bytes:
+    """Encode a whole response frame, length prefix and header included."""
+    parts = [_TWO_INT32.pack(response.throttle_time_ms, len(response.results))]
+    for result in response.results:
+        message = result.error_message and result.error_message[:_MAX_MESSAGE_CHARACTERS]
+        parts += (_RESULT.pack(*result[:-1]), encode_nullable_string(message))
+    body = b"".join(parts)
+    return _TWO_INT32.pack(len(body) + INT32.size, correlation_id) + body
+
+
+def decode_response_body(body: Buffer) -> AppendMirroredResponse:
+    """Decode a response without its length prefix and correlation id. Raises DecodeError."""
+    results = []
+    try:
+        (throttle_time_ms,) = INT32.unpack_from(body, 0)
+        count, pos = read_array_length(body, INT32.size, _RESULT.size)
+        for _ in range(count):
+            topic_id, partition, code, end, committed, stable, start, epoch = _RESULT.unpack_from(body, pos)
+            message, pos = read_nullable_string(body, pos + _RESULT.size)
+            results.append(
+                MirroredResult(
+                    topic_id, partition, _error_code(code), end, committed, stable, start, epoch, message
+                )
+            )
+    except MALFORMED as error:
+        raise DecodeError(f"malformed AppendMirrored response: {error}") from error
+    return AppendMirroredResponse(throttle_time_ms, results)
+
+
+def _error_code(number: int) -> ErrorCode:
+    try:
+        return ErrorCode(number)
+    except ValueError:
+        return ErrorCode.UNKNOWN_SERVER_ERROR
