@@ -1,0 +1,109 @@
+"""What a copier copies: the spec of a Mirror manifest, from a file or from the resource."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+# `clusterRef`, `source` and `target` are for the operator.
+_FIELDS: Final = ("clusterRef", "source", "target", "topics", "groups", "acls", "promote")
+MAX_SELECTORS: Final = 1000
+
+
+class SpecError(ValueError):
+    """The manifest is not a valid Mirror. The message names the field."""
+
+
+class Selector(NamedTuple):
+    """One name, or all names with a prefix. The empty prefix selects every name."""
+
+    text: str
+    is_prefix: bool = False
+    force: bool = False
+    """Only in `promote`: promote even if records are lost."""
+
+    def matches(self, name: str) -> bool:
+        """Return whether the selector selects the name."""
+        return name.startswith(self.text) if self.is_prefix else name == self.text
+
+
+def selects(selectors: Iterable[Selector], name: str) -> bool:
+    """Return whether any of the selectors selects the name."""
+    return any(selector.matches(name) for selector in selectors)
+
+
+@dataclass(frozen=True)
+class TopicCopy:
+    """Turns the mirror of one topic into a copy with a new name and an end, which is promoted when it is complete."""
+
+    name: str
+    """The name of the new topic."""
+    ends: Mapping[int, int]
+    """The first offset that is not copied, for every partition. Ends that an earlier run has stored take precedence."""
+    groups: Mapping[str, str] = field(default_factory=dict)
+    """The new name of each group whose offsets are copied."""
+    settings: Mapping[str, str] = field(default_factory=dict)
+    """Topic settings that replace those of the source."""
+
+
+@dataclass(frozen=True)
+class MirrorSpec:
+    """The fields of a Mirror that the copier uses."""
+
+    topics: tuple[Selector, ...]
+    groups: tuple[Selector, ...] = ()
+    acls: bool = False
+    promote: tuple[Selector, ...] = ()
+    copy: TopicCopy | None = None
+    """Set by `strandline topics copy`, together with one name in `topics`."""
+
+    @classmethod
+    def from_manifest(cls, manifest: object) -> MirrorSpec:
+        """Parse a whole Mirror object. Raises SpecError."""
+        if not isinstance(manifest, Mapping) or manifest.get("kind") != "Mirror":
+            raise SpecError("kind: expected a manifest with `kind: Mirror`")
+        spec = manifest.get("spec")
+        if not isinstance(spec, Mapping):
+            raise SpecError("spec: expected a mapping with `topics`")
+        _reject_unknown("spec", spec, _FIELDS)
+        topics = _selectors(spec, "topics")
+        if not topics:
+            raise SpecError("spec.topics: select a topic, as in [{prefix: shop.}] or [{name: orders}]")
+        return cls(
+            topics, _selectors(spec, "groups"), _flag("spec", spec, "acls"), _selectors(spec, "promote")
+        )
+
+
+def _reject_unknown(path: str, fields: Mapping[Any, Any], known: tuple[str, ...]) -> None:
+    for name in fields:
+        if name not in known:
+            raise SpecError(f"{path}.{name}: unknown field; the fields are {', '.join(known)}")
+
+
+def _flag(path: str, fields: Mapping[str, Any], name: str) -> bool:
+    value = fields.get(name)
+    if value is not None and not isinstance(value, bool):
+        raise SpecError(f"{path}.{name}: expected true or false, without quotes")
+    return bool(value)
+
+
+def _selectors(spec: Mapping[str, Any], name: str) -> tuple[Selector, ...]:
+    entries = spec.get(name) or []
+    if not isinstance(entries, list) or len(entries) > MAX_SELECTORS:
+        raise SpecError(f"spec.{name}: expected a list of at most {MAX_SELECTORS} entries")
+    known = ("name", "prefix", "force") if name == "promote" else ("name", "prefix")
+    found = []
+    for index, entry in enumerate(entries):
+        path = f"spec.{name}[{index}]"
+        if not isinstance(entry, Mapping) or ("name" in entry) == ("prefix" in entry):
+            raise SpecError(f"{path}: expected either {{name: NAME}} or {{prefix: PREFIX}}")
+        _reject_unknown(path, entry, known)
+        kind = "name" if "name" in entry else "prefix"
+        text = entry[kind]
+        if not isinstance(text, str) or (kind == "name" and not text):
+            raise SpecError(f"{path}.{kind}: expected text; put a number in quotes")
+        if "*" in text and name != "groups":
+            raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all topics')
+        found.append(Selector(text, kind == "prefix", _flag(path, entry, "force")))
+    return tuple(found)

@@ -1,0 +1,189 @@
+"""What a copier reports, and its JSON. None means unknown, and JSON leaves such a field out."""
+
+from __future__ import annotations
+
+import datetime
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+
+class Reason(StrEnum):
+    """Why a partition, a topic or the whole mirror makes no progress, or what blocks a promotion."""
+
+    # The partition or topic stalls until it is copied again or promoted with `force`.
+    DIVERGED = "Diverged"
+    SOURCE_TRUNCATED = "SourceTruncated"
+    SOURCE_RECREATED = "SourceRecreated"
+    SOURCE_DELETED = "SourceDeleted"
+    RECORDS_EXPIRED = "RecordsExpired"
+    TOMBSTONES_MAY_BE_MISSING = "TombstonesMayBeMissing"
+    OLD_MESSAGE_FORMAT = "OldMessageFormat"
+    TARGET_EXISTS = "TargetExists"
+    # The copier retries.
+    SOURCE_UNAVAILABLE = "SourceUnavailable"
+    TARGET_UNAVAILABLE = "TargetUnavailable"
+    ACCESS_DENIED = "AccessDenied"
+    TARGET_REJECTED = "TargetRejected"
+    AUTHORIZATION_DISABLED = "AuthorizationDisabled"
+    SETTINGS_DIFFER = "SettingsDiffer"
+    TOPIC_NOT_FOUND = "TopicNotFound"
+    # These only block a promotion.
+    LAGGING = "Lagging"
+    SOURCE_ACTIVE = "SourceActive"
+    TRANSACTION_OPEN = "TransactionOpen"
+    GROUPS_NOT_COPIED = "GroupsNotCopied"
+    # After a promotion.
+    SOURCE_STILL_WRITTEN = "SourceStillWritten"
+
+
+class TopicState(StrEnum):
+    """PENDING -> FOLLOWING -> PROMOTING -> PROMOTED. A topic that is not promoted is STALLED while a partition is."""
+
+    PENDING = "Pending"
+    FOLLOWING = "Following"
+    STALLED = "Stalled"
+    PROMOTING = "Promoting"
+    PROMOTED = "Promoted"
+
+
+class Problem(NamedTuple):
+    """A reason, and a message that says what to do."""
+
+    reason: Reason
+    message: str
+
+    def to_json(self) -> dict[str, str]:
+        """Return the JSON form."""
+        return {"reason": self.reason.value, "message": self.message}
+
+
+@dataclass(frozen=True)
+class PartitionStatus:
+    """The progress of one partition. After a promotion, the values are those at the promotion."""
+
+    partition: int
+    copied: int | None = None
+    """The offset up to which the target has committed the source's records."""
+    source_end: int | None = None
+    """The last known end offset of the source, or the end of a topic copy."""
+    observed_ms: int | None = None
+    """When the source reported `source_end`. Records that it received later are unknown."""
+    lag: int | None = None
+    """The number of offsets that were not copied, as of `observed_ms`."""
+    open_transaction: int | None = None
+    """The first offset of the oldest open transaction. A forced promotion aborts it."""
+    problem: Problem | None = None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the JSON form."""
+        return _known(
+            partition=self.partition,
+            copiedOffset=self.copied,
+            sourceEndOffset=self.source_end,
+            lag=self.lag,
+            observedAt=format_time(self.observed_ms),
+            openTransactionOffset=self.open_transaction,
+            problem=self.problem and self.problem.to_json(),
+        )
+
+
+@dataclass(frozen=True)
+class TopicStatus:
+    """The progress of one topic."""
+
+    name: str
+    """The name in the target."""
+    state: TopicState
+    partitions: tuple[PartitionStatus, ...] = ()
+    problems: tuple[Problem, ...] = ()
+    """Problems of the topic as a whole, including SourceStillWritten."""
+    blockers: tuple[Problem, ...] = ()
+    """What a promotion without `force` would wait for."""
+    forced: bool = False
+    """Whether the topic was promoted with `force`."""
+    given_up: tuple[str, ...] = ()
+    """What a forced promotion gave up, in sentences."""
+
+    @property
+    def lag(self) -> int | None:
+        """The sum of the partitions' lag, or None if any is unknown."""
+        return _total([partition.lag for partition in self.partitions])
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the JSON form."""
+        return _known(
+            name=self.name,
+            state=self.state.value,
+            lag=self.lag,
+            forced=self.forced or None,
+            givenUp=list(self.given_up) or None,
+            problems=[problem.to_json() for problem in self.problems],
+            blockers=[problem.to_json() for problem in self.blockers],
+            partitions=[partition.to_json() for partition in self.partitions],
+        )
+
+
+@dataclass(frozen=True)
+class MirrorStatus:
+    """The state of a mirror at one time."""
+
+    observed_ms: int
+    topics: tuple[TopicStatus, ...] = ()
+    problems: tuple[Problem, ...] = ()
+    """Problems of no single topic: connections, groups and ACLs."""
+    groups: int = 0
+    """The number of groups whose offsets are copied."""
+    groups_ahead: tuple[str, ...] = ()
+    """Groups that have a higher offset in the target than in the source. They are never moved back."""
+    acls: int | None = None
+    """The number of copied ACLs."""
+    copied_bytes: int = 0
+    """The bytes that this process has copied."""
+
+    @property
+    def lag(self) -> int | None:
+        """The lag of all topics that are not promoted, or None if any is unknown."""
+        following = [topic.lag for topic in self.topics if topic.state is not TopicState.PROMOTED]
+        return 0 if self.promoted else _total(following)
+
+    @property
+    def promoted(self) -> bool:
+        """Whether there are topics, and all are promoted."""
+        return bool(self.topics) and all(topic.state is TopicState.PROMOTED for topic in self.topics)
+
+    def all_problems(self) -> list[Problem]:
+        """Return the problems of the mirror, its topics and their partitions. Each message names its subject."""
+        found = list(self.problems)
+        for topic in self.topics:
+            found += topic.problems
+            found += [partition.problem for partition in topic.partitions if partition.problem]
+        return found
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the JSON form, with every partition."""
+        return _known(
+            observedAt=format_time(self.observed_ms),
+            lag=self.lag,
+            copiedBytes=self.copied_bytes,
+            groups=self.groups,
+            groupsAhead=list(self.groups_ahead),
+            acls=self.acls,
+            problems=[problem.to_json() for problem in self.problems],
+            topics=[topic.to_json() for topic in self.topics],
+        )
+
+
+def format_time(time_ms: int | None) -> str | None:
+    """Return a time in RFC 3339, in whole seconds."""
+    if time_ms is None:
+        return None
+    return datetime.datetime.fromtimestamp(time_ms // 1000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _total(values: list[int | None]) -> int | None:
+    return None if not values or None in values else sum(value or 0 for value in values)
+
+
+def _known(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
