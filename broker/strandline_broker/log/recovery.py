@@ -462,7 +462,11 @@ class _Loader:
         file, size, recovery_point = segment.file, segment.size, self.report.recovery_point
         is_synced = sealed_end is not None and sealed_end <= recovery_point
         end_offset = sealed_end if sealed_end is not None and is_synced else segment.max_next_offset
-        expected = Expected(end_offset, self._allows_gap)
+        # The next segment's name confirms the offset of the last batch, as a following batch would.
+        expected = Expected(
+            end_offset,
+            lambda offset, batch: batch.next_offset == sealed_end or self._allows_gap(offset, batch),
+        )
         position, next_offset = 0, segment.base_offset
         while position < size:
             for item in scan_segment(file, position, size, next_offset, expected):

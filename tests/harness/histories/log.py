@@ -15,6 +15,7 @@ from strandline_broker.log.retention import apply_retention
 from strandline_broker.seams.disk import Disk
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.fetch import CompactionOffsets
 
 CONFIG = LogConfig(segment_bytes=700, index_interval_bytes=150, retention_ms=-1)
 
@@ -55,6 +56,8 @@ class Model:
 
     def follow(self) -> None:
         base = self.end + self.rng.choice([0, 0, 0, 4])
+        if base > self.end:  # a follower stores what the leader has compacted before it copies a gap
+            self.log.compaction.learn(CompactionOffsets(base, 0, 0), self.epoch)
         batch = make_batch(2, base_offset=base, epoch=self.epoch)
         self.log.append_follower(memoryview(batch))
         self.batches.append((base, base + 1, self.epoch, bytes(batch[16:])))

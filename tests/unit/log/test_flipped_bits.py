@@ -90,3 +90,16 @@ def test_one_damaged_batch_does_not_overrule_an_epoch_file_without_a_checksum(nu
     dict(disk.files())[f"t-0/{12:020d}.log"].flip(number * len(make_batch(1)) + MAGIC_OFFSET - 1, mask)
     log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True, recovery_point=36)
     assert log.epochs.entries == EPOCHS
+
+
+def test_a_gap_that_looks_like_a_flipped_bit_is_confirmed_by_the_next_segment():
+    """A follower of an earlier version's leader copies gaps without a compaction history."""
+    disk = SimDisk()
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
+    for base_offset in (0, 6):
+        log.append_follower(memoryview(make_batch(2, base_offset=base_offset)))
+    log.roll(NOW_MS)
+    log.append_follower(memoryview(make_batch(2, base_offset=8)))
+    log.sync()
+    log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=False)
+    assert (log.end_offset, list(log.damage)) == (10, [])
