@@ -191,7 +191,7 @@ def _with_a_decided_swap(seed: int, nth: int) -> World:
         nonlocal renamed, is_synced
         if is_synced:
             raise PowerLoss("the directory with the new names is synced")
-        renamed += name == "rename" and ".log.cleaned" in path
+        renamed += name == "rename" and path.endswith(".log.swap")
         is_synced = renamed == nth and name == "sync_dir"
 
     cleaning = prepare(world.log, now_ms=RETENTION_OVER_MS)

@@ -31,7 +31,7 @@ class BusyDisk(DiskSpeed):
     """Every job waits until what is not on the platter is there."""
 
     def __init__(self, node: Node) -> None:
-        super().__init__(random.Random(node.id))
+        super().__init__(random.Random(node.id), asyncio.get_running_loop().time)
         self._node = node
 
     def draw(self) -> float:

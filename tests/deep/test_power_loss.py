@@ -21,8 +21,8 @@ from tests.crash.power_loss import run_seed
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.search import seeds
 
+from strandline_broker.log import damage, producers, recovery
 from strandline_broker.log import manager as manager_module
-from strandline_broker.log import producers, recovery
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.checkpoints import read_offsets
 from strandline_broker.log.log import Log, SyncWork
@@ -172,7 +172,7 @@ def _trust_failed_syncs() -> ExitStack:
 
 def _skip_checksums() -> ExitStack:
     """Recovery looks at headers only."""
-    return _break(recovery, "iter_verified", iter_headers)
+    return _break(damage, "iter_verified", iter_headers)
 
 
 def _trust_the_page_cache() -> ExitStack:
