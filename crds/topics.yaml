@@ -211,10 +211,10 @@ spec:
                         'index.interval.bytes', 'internal.segment.bytes', 'leader.replication.throttled.replicas',
                         'local.retention.bytes', 'local.retention.ms', 'max.compaction.lag.ms', 'max.message.bytes',
                         'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
-                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'preallocate',
-                        'remote.log.copy.disable', 'remote.log.delete.on.disable', 'remote.storage.enable',
-                        'retention.bytes', 'retention.ms', 'segment.bytes', 'segment.index.bytes', 'segment.jitter.ms',
-                        'segment.ms', 'unclean.leader.election.enable'])
+                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
+                        'mirror.source', 'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
+                        'remote.storage.enable', 'retention.bytes', 'retention.ms', 'segment.bytes',
+                        'segment.index.bytes', 'segment.jitter.ms', 'segment.ms', 'unclean.leader.election.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -226,23 +226,24 @@ spec:
                         'internal.segment.bytes', 'leader.replication.throttled.replicas', 'local.retention.bytes',
                         'local.retention.ms', 'max.compaction.lag.ms', 'max.message.bytes',
                         'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
-                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'preallocate',
-                        'remote.log.copy.disable', 'remote.log.delete.on.disable', 'remote.storage.enable',
-                        'retention.bytes', 'retention.ms', 'segment.bytes', 'segment.index.bytes', 'segment.jitter.ms',
-                        'segment.ms', 'unclean.leader.election.enable']))[0]].map(k, 'unknown config name: ' + k +
-                        [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or
-                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'file':
-                        'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms', 'foll':
-                        'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
-                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas', 'loca':
-                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
-                        max.message.bytes', 'mess': 'message.timestamp.after.max.ms or message.timestamp.before.max.ms
-                        or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio or min.compaction.lag.ms or
-                        min.insync.replicas', 'prea': 'preallocate', 'remo': 'remote.log.copy.disable or
-                        remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
-                        retention.ms', 'segm': 'segment.bytes or segment.index.bytes or segment.jitter.ms or
-                        segment.ms', 'uncl': 'unclean.leader.election.enable'}].map(h, h.exists(p, k.startsWith(p)) ? '
-                        (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
+                        'mirror.source', 'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
+                        'remote.storage.enable', 'retention.bytes', 'retention.ms', 'segment.bytes',
+                        'segment.index.bytes', 'segment.jitter.ms', 'segment.ms',
+                        'unclean.leader.election.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
+                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
+                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
+                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
+                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
+                        'leader.replication.throttled.replicas', 'loca': 'local.retention.bytes or local.retention.ms',
+                        'max.': 'max.compaction.lag.ms or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
+                        message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
+                        or min.compaction.lag.ms or min.insync.replicas', 'mirr': 'mirror.promoted or mirror.source',
+                        'prea': 'preallocate', 'remo': 'remote.log.copy.disable or remote.log.delete.on.disable or
+                        remote.storage.enable', 'rete': 'retention.bytes or retention.ms', 'segm': 'segment.bytes or
+                        segment.index.bytes or segment.jitter.ms or segment.ms', 'uncl':
+                        'unclean.leader.election.enable'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
+                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -516,6 +517,21 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         min.insync.replicas: write a whole number; at least 1 and at most 2147483647
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('mirror.promoted' in self) ||
+                        [string(self['mirror.promoted']).replace(' ', '')].all(x, x.lowerAscii() in ['true', 'false'])
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        mirror.promoted: write true or false, in quotes
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('mirror.source' in self) ||
+                        [string(self['mirror.source']).replace(' ', '')].all(x,
+                        x.matches('^([A-Za-z0-9_.:=+-]{1,128}/[A-Za-z0-9_-]{22})?$'))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        mirror.source: write CLUSTER-ID/TOPIC-ID of the source, as strandline mirror plan prints it
                     - rule: >-
                         oldSelf.orValue({}) == self || !('preallocate' in self) ||
                         [string(self['preallocate']).replace(' ', '')].all(x, x.lowerAscii() in ['true', 'false'])

@@ -62,6 +62,13 @@ class Client:
         _, body = cold.decode_response(key, version, frame)
         return body
 
+    async def exchange(self, key: int, version: int, body: bytes) -> bytes:
+        """Send an encoded request with header version 1, and return the body of the response."""
+        self._writer.write(struct.pack(">ihhih", 10 + len(body), key, version, 0, -1) + body)
+        async with asyncio.timeout(TIMEOUT_S):
+            (size,) = struct.unpack(">i", await self._reader.readexactly(4))
+            return (await self._reader.readexactly(size))[4:]
+
     async def closed(self) -> bool:
         """Return whether the broker closes this connection without sending another byte."""
         async with asyncio.timeout(TIMEOUT_S):

@@ -52,6 +52,12 @@ from strandline_broker.cluster.cluster_settings import ConfigDefaults, config_de
 from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.cluster.group_config import GROUP_CONFIGS
 from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.mirroring import (
+    MIRROR_PROMOTED,
+    MIRROR_SETTINGS,
+    mirror_rejection,
+    mirror_settings,
+)
 from strandline_broker.cluster.model import ALL_BROKERS, Topic
 from strandline_broker.cluster.store import Operation
 from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, TopicConfig
@@ -287,18 +293,18 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
     if topic is None:
         changed_config(change, {}, defaults, tiering=tiering)
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic.")
+
+    def apply(current: Mapping[str, str]) -> dict[str, str]:
+        new = changed_config(change, current, defaults, tiering=tiering)
+        return _with_mirror_settings(new, current, topic.config, broker.view.format_version)
+
     if topics.is_internal(topic.topic_name):
-        await change_internal_topic(
-            broker,
-            topic,
-            lambda current: changed_config(change, current, defaults, tiering=tiering),
-            validate_only=validate_only,
-        )
+        await change_internal_topic(broker, topic, apply, validate_only=validate_only)
         return
     touched: list[str] = []
 
     def decide(found: Topic) -> list[Operation]:
-        new = changed_config(change, found.config, defaults, tiering=tiering)
+        new = apply(found.config)
         check_min_isr(new, found.replicas)
         names = sorted(
             name for name in found.config.keys() | new.keys() if found.config.get(name) != new.get(name)
@@ -344,6 +350,27 @@ def changed_config(
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
     return {name: text if current.get(name) == text else checked[name] for name, text in new.items()}
+
+
+def _with_mirror_settings(
+    new: dict[str, str], current: Mapping[str, str], stored: Mapping[str, str], format_version: int
+) -> dict[str, str]:
+    """Return the overrides `new` with the mirror settings that it drops. Raises KafkaError(INVALID_CONFIG).
+
+    `current` are the Topic's overrides, and `stored` is the config in effect.
+    """
+    changed = {name: new[name] for name in MIRROR_SETTINGS if name in new and new[name] != current.get(name)}
+    rejection = mirror_rejection(changed, stored, format_version)
+    if changed.get(MIRROR_PROMOTED) == "false" and "true" in (
+        stored.get(MIRROR_PROMOTED),
+        current.get(MIRROR_PROMOTED),
+    ):
+        rejection = "a promotion cannot be reverted; mirror into a new topic"
+    if rejection:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, rejection)
+    kept = {name: current[name] for name in MIRROR_SETTINGS if name in current}
+    others = {name: text for name, text in new.items() if name not in MIRROR_SETTINGS}
+    return others | kept | mirror_settings(changed)
 
 
 def _operations(old: Mapping[str, str], new: Mapping[str, str], names: list[str]) -> list[Operation]:
@@ -486,7 +513,7 @@ def inherited_entries(defaults: ConfigDefaults, *, tiering: bool) -> dict[str, C
     built_in = {"remote.storage.enable": "true"} if tiering else {}
     entries = {}
     for definition in TOPIC_CONFIGS.values():
-        if not definition.internal:
+        if not (definition.internal or definition.per_topic):
             synonyms = list(_topic_default_synonyms(definition, defaults))
             default = built_in.get(definition.name, definition.default)
             fallback = Synonym(definition.name, default, ConfigSource.DEFAULT_CONFIG)

@@ -54,7 +54,7 @@ from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.security.quotas import Limit
-from strandline_broker.wire import cold
+from strandline_broker.wire import append_mirrored, cold
 from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
 
 if TYPE_CHECKING:
@@ -218,6 +218,7 @@ _PRODUCE = int(ApiKey.PRODUCE)
 _FETCH = int(ApiKey.FETCH)
 _SHARE = (int(ApiKey.SHARE_FETCH), int(ApiKey.SHARE_ACKNOWLEDGE))
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
+_APPEND_MIRRORED = (append_mirrored.APPEND_MIRRORED_KEY, append_mirrored.VERSION)
 _COLD_TIMEOUT_S = 5.0
 """Time that a request without a timeout field waits for this broker to become the leader."""
 
@@ -292,6 +293,8 @@ class Dispatcher:
         self._frame_handlers = frame_handlers(broker)
         self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
         """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
+        self.mirrored: FrameHandler | None = None
+        """Handles AppendMirrored."""
         self._record_changes = partial(record_changes, broker, CommitSeries())
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
@@ -316,11 +319,7 @@ class Dispatcher:
         header = decode_request_header(frame)
         api_key = header.api_key
         if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
-            if api_key == RESTORE_POINT_KEY and connection.listener.internal and self.on_restore_point:
-                return self.on_restore_point(header, frame)
-            # Close as Kafka does. A client that skipped ApiVersions could not parse an error response.
-            connection.close(self._unserved(api_key, header.api_version))
-            return None
+            return self._handle_unadvertised(connection, header, frame)
         if connection.client_id is None:
             connection.client_id = header.client_id
             if self._quotas.on_request and self._quotas.holds(connection, Limit.REQUEST):
@@ -339,6 +338,21 @@ class Dispatcher:
         if frame_handler is not None:
             return frame_handler.handle(connection, header, frame)
         return self._cold(key, connection, header, frame)
+
+    def _handle_unadvertised(
+        self, connection: Connection, header: RequestHeader, frame: memoryview
+    ) -> Response | Pending | None:
+        """Handle one of Strandline's own requests, and close the connection for any other."""
+        api_key, version = header.api_key, header.api_version
+        if api_key == RESTORE_POINT_KEY and connection.listener.internal and self.on_restore_point:
+            return self.on_restore_point(header, frame)
+        if self.mirrored and (api_key, version) == _APPEND_MIRRORED:
+            if connection.client_id is None:
+                connection.client_id = header.client_id
+            return self.mirrored.handle(connection, header, frame)
+        # Close as Kafka does. A client that skipped ApiVersions could not parse an error response.
+        connection.close(self._unserved(api_key, version))
+        return None
 
     def _handle_share(
         self, connection: Connection, header: RequestHeader, frame: memoryview
@@ -398,6 +412,8 @@ class Dispatcher:
         """Cancel the handlers that are still waiting. Their clients see the connection close."""
         for handler in self._frame_handlers.values():
             handler.close()
+        if self.mirrored is not None:
+            self.mirrored.close()
         if self._share is not None:
             self._share.close()
         await self._fetch.close()

@@ -32,6 +32,7 @@ from strandline_broker.cluster.cluster_settings import PartitionCapacity, config
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.leaving import placement_obstacle
+from strandline_broker.cluster.mirroring import mirror_rejection
 from strandline_broker.cluster.model import (
     CREATED_BY_KAFKA_ADMIN,
     LABEL_CLUSTER,
@@ -415,9 +416,14 @@ def _check_configs(view: ClusterCache, configs: Iterable[tuple[str, str | None]]
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {name}")
         given[name] = value
     try:
-        return topic_config.validate(given, defaults=config_defaults(view).merged, tiering=has_tiering(view))
+        checked = topic_config.validate(
+            given, defaults=config_defaults(view).merged, tiering=has_tiering(view)
+        )
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
+    if rejection := mirror_rejection(checked, None, view.format_version):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, rejection)
+    return checked
 
 
 def _check_size(plan: NewTopic, live: int) -> None:

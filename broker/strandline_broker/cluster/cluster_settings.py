@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from strandline_broker.cluster import broker_config, topic_config
+from strandline_broker.cluster.mirroring import MIRROR_SETTINGS
 from strandline_broker.cluster.model import Cluster, ClusterState, PartitionSet
 from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, suggest
 from strandline_broker.cluster.topic_config import TopicConfig as ConfigKey
@@ -175,6 +176,9 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
 
 def validate(cluster_config: Mapping[str, str], *, tiering: bool) -> dict[str, str]:
     """Return `Cluster.spec.config` in canonical form. Raises InvalidTopicConfig with a message for the user."""
+    for name in MIRROR_SETTINGS:
+        if name in cluster_config:
+            raise InvalidTopicConfig(f"{name} has no cluster-wide default; set it on a Topic")
     for name in cluster_config.keys() - TOPIC_CONFIGS.keys() - CLUSTER_SETTINGS.keys():
         hint = suggest(name, CLUSTER_SETTINGS)
         if hint:
@@ -189,7 +193,11 @@ def validate(cluster_config: Mapping[str, str], *, tiering: bool) -> dict[str, s
 
 def topic_defaults(cluster_config: Mapping[str, str]) -> dict[str, str]:
     """Return the topic defaults in `Cluster.spec.config`."""
-    return {name: text for name, text in cluster_config.items() if name not in CLUSTER_SETTINGS}
+    return {
+        name: text
+        for name, text in cluster_config.items()
+        if name not in CLUSTER_SETTINGS and name not in MIRROR_SETTINGS
+    }
 
 
 def setting(cluster_config: Mapping[str, str], name: str) -> int:

@@ -11,8 +11,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from strandline_broker.cluster.formats import FORMAT_6
+
 MIRROR_SOURCE: Final = "mirror.source"
 MIRROR_PROMOTED: Final = "mirror.promoted"
+MIRROR_SETTINGS: Final[tuple[str, ...]] = (MIRROR_SOURCE, MIRROR_PROMOTED)
 SOURCE_PATTERN: Final = "[A-Za-z0-9_.:=+-]{1,128}/[A-Za-z0-9_-]{22}"
 """A `mirror.source`: the source's cluster id, a slash, and the source's topic id as Kafka's tools print it."""
 
@@ -25,3 +28,25 @@ def mirror_source(cluster_id: str, topic_id: str) -> str:
 def is_following(config: Mapping[str, str]) -> bool:
     """Return whether a topic with this validated config is a mirror's target and not promoted."""
     return bool(config.get(MIRROR_SOURCE)) and config.get(MIRROR_PROMOTED) != "true"
+
+
+def mirror_settings(config: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a validated config that make a topic following or promoted."""
+    return {name: config[name] for name in MIRROR_SETTINGS if config.get(name, "") not in ("", "false")}
+
+
+def mirror_rejection(wanted: Mapping[str, str], stored: Mapping[str, str] | None, format_version: int) -> str:
+    """Return why a topic cannot get the validated config `wanted`, or an empty string.
+
+    `stored` is the topic's current config, or None if the topic is new. An omitted setting keeps its stored value.
+    """
+    new, old = mirror_settings(wanted), mirror_settings(stored or {})
+    source = old.get(MIRROR_SOURCE)
+    if stored is not None and new.get(MIRROR_SOURCE, source) != source:
+        current = f"this topic has {source}" if source else "this topic has none"
+        return f"{MIRROR_SOURCE} can be set only when a topic is created, and {current}; use a new topic"
+    if MIRROR_PROMOTED in new and MIRROR_SOURCE not in new | old:
+        return f"{MIRROR_PROMOTED} applies only to a topic that was created with {MIRROR_SOURCE}; remove it"
+    if stored is None and new and format_version < FORMAT_6:
+        return f"{MIRROR_SOURCE} needs format version {FORMAT_6}; finish the upgrade of all brokers first"
+    return ""

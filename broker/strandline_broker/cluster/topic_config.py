@@ -30,6 +30,8 @@ from enum import Enum, IntEnum
 from fractions import Fraction
 from typing import Any
 
+from strandline_broker.cluster.mirroring import MIRROR_PROMOTED, MIRROR_SOURCE, SOURCE_PATTERN
+
 Value = bool | int | float | str | tuple[str, ...]
 LONG_MAX = (1 << 63) - 1
 _INT_MAX = (1 << 31) - 1
@@ -128,7 +130,8 @@ class TopicConfig:
 
     `default` is Kafka's default as a string. `broker_synonyms` are the broker-level keys that set the default for all
     topics, most specific first. `supported` is False if a value is validated and reported but has no effect, and the
-    documentation then explains why. No topic config is sensitive.
+    documentation then explains why. No topic config is sensitive. A `per_topic` config has no cluster-wide default, and
+    is described only where it is set. `pattern` is a regular expression for a string that is not empty, and advice.
     """
 
     name: str
@@ -143,6 +146,8 @@ class TopicConfig:
     supported: bool = True
     internal: bool = False
     sensitive: bool = False
+    per_topic: bool = False
+    pattern: tuple[str, str] | None = None
 
     def parse(self, text: str) -> Value:
         """Return the typed value of `text`. Raises InvalidTopicConfig if the value is invalid."""
@@ -152,6 +157,8 @@ class TopicConfig:
             self._check_range(stripped, value)
         elif self.choices and not isinstance(value, bool):
             self._check_choices(value)
+        elif self.pattern and stripped and not re.fullmatch(self.pattern[0], stripped):
+            raise self.invalid_value(stripped, f"write {self.pattern[1]}")
         return value
 
     def normalise(self, text: str) -> str:
@@ -433,6 +440,23 @@ TABLE = (
         minimum=1,
     ),
     TopicConfig(
+        MIRROR_PROMOTED,
+        ConfigType.BOOLEAN,
+        "false",
+        "Ends the copy of a topic with mirror.source, aborts its open transactions and admits producers. "
+        "It cannot be reverted.",
+        per_topic=True,
+    ),
+    TopicConfig(
+        MIRROR_SOURCE,
+        ConfigType.STRING,
+        "",
+        "The cluster id and topic id from which a mirror copies this topic. Producers are rejected until "
+        "mirror.promoted is set. It can be set only when the topic is created, and is never removed.",
+        per_topic=True,
+        pattern=(SOURCE_PATTERN, "CLUSTER-ID/TOPIC-ID of the source, as strandline mirror plan prints it"),
+    ),
+    TopicConfig(
         "preallocate",
         ConfigType.BOOLEAN,
         "false",
@@ -522,7 +546,11 @@ TOPIC_CONFIGS: Mapping[str, TopicConfig] = {config.name: config for config in TA
 """Every topic configuration by name, in alphabetical order."""
 
 
-_DEFAULTS = {name: config.default for name, config in TOPIC_CONFIGS.items() if not config.internal}
+_DEFAULTS = {
+    name: config.default
+    for name, config in TOPIC_CONFIGS.items()
+    if not (config.internal or config.per_topic)
+}
 
 
 # Maps broker-level names, as used in server.properties, to topic config names.

@@ -22,6 +22,7 @@ from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, cluster
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Unavailable, retry_on_conflict
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.checksums import verified, with_checksum
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -31,13 +32,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 BLOCK_SIZE: Final = 1_000
-_MAX_ID: Final = (1 << 63) - 1
+_MAX_ID: Final = MIRRORED_PRODUCER_BIT - 1
 _MAX_ATTEMPTS: Final = 32
 RESERVE_FILE = "producer-id-reserve.json"
 
 
 def next_block(state: ClusterState) -> range:
-    """Return the ids of the next block. Raises OverflowError if they would exceed int64."""
+    """Return the ids of the next block. Raises OverflowError if they would reach those of mirrors."""
     first = state.next_producer_id_block * BLOCK_SIZE
     if first + BLOCK_SIZE - 1 > _MAX_ID:
         raise OverflowError("all producer ids have been given out")

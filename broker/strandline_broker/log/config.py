@@ -59,6 +59,8 @@ class LogConfig:
     remote_log_copy_disable: bool = False
     local_retention_ms: int = -2
     local_retention_bytes: int = -2
+    mirror_source: str = ""
+    mirror_promoted: bool = False
     # Derived values, precomputed because every append reads them.
     codec: Compression | None = field(init=False)
     """The codec that batches must have on disk, or None to keep the producer's codec."""
@@ -70,6 +72,8 @@ class LogConfig:
     """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
     roll_ms: int = field(init=False)
     """The age at which a segment is rolled: `segment.ms`, capped by `max.compaction.lag.ms` in a compacted log."""
+    is_following: bool = field(init=False)
+    """Whether only a mirror appends to the log, because the source cluster assigns its offsets."""
 
     def __post_init__(self) -> None:
         if self.message_timestamp_type not in ("CreateTime", "LogAppendTime"):
@@ -88,6 +92,7 @@ class LogConfig:
         object.__setattr__(self, "max_batch_records", records)
         latest = self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX
         object.__setattr__(self, "roll_ms", min(self.segment_ms, latest))
+        object.__setattr__(self, "is_following", bool(self.mirror_source) and not self.mirror_promoted)
 
     @property
     def max_decompressed_bytes(self) -> int:

@@ -21,6 +21,7 @@ from crc32c import crc32c
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
 from strandline_broker.limits import LimitReached
 from strandline_broker.log.inspection import MAX_INLINE_BYTES, MAX_INLINE_RECORDS, releasing_gil
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     COMPRESSION_MASK,
@@ -43,6 +44,7 @@ from strandline_broker.wire.compression import Compression, compress, decompress
 if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
+    from strandline_broker.wire.batch import BatchHeader
 
 _unpack_header = HEADER.unpack_from
 _RESTRICTED_FLAGS = LOG_APPEND_TIME_FLAG | TRANSACTIONAL_FLAG | CONTROL_FLAG
@@ -57,7 +59,8 @@ _MAX_INLINE_CONVERSION_BYTES = 128 << 10
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 
 
-def _invalid(message: str) -> KafkaError:
+def invalid_record(message: str) -> KafkaError:
+    """Return the error for a malformed batch."""
     return KafkaError(ErrorCode.INVALID_RECORD, message)
 
 
@@ -91,31 +94,31 @@ def validate_client_batch(
     """
     size = len(batch)
     if size < HEADER_SIZE:
-        raise _invalid(f"{size} bytes are too short for a record batch")
+        raise invalid_record(f"{size} bytes are too short for a record batch")
     header = _unpack_header(batch)
     (
         base_offset, length, _, magic, crc, attributes, last_delta, _, max_timestamp, producer_id, _, sequence, count
     ) = header  # fmt: skip
     if magic != MAGIC:
-        raise _invalid(f"magic {magic}: only record batch format v2 is supported")
+        raise invalid_record(f"magic {magic}: only record batch format v2 is supported")
     if length + LOG_OVERHEAD != size:
         if HEADER_SIZE <= length + LOG_OVERHEAD < size:
-            raise _invalid("exactly one record batch per partition is allowed")
-        raise _invalid(f"the batch header claims {length + LOG_OVERHEAD} bytes, but {size} were sent")
+            raise invalid_record("exactly one record batch per partition is allowed")
+        raise invalid_record(f"the batch header claims {length + LOG_OVERHEAD} bytes, but {size} were sent")
     if base_offset != 0:
-        raise _invalid(f"the base offset of a produced batch must be 0, not {base_offset}")
+        raise invalid_record(f"the base offset of a produced batch must be 0, not {base_offset}")
     if size > config.max_message_bytes:
         raise _too_large(ErrorCode.MESSAGE_TOO_LARGE, size, "max.message.bytes", config.max_message_bytes)
     if crc != crc32c(batch[ATTRIBUTES_OFFSET:]):
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, "wrong checksum")
     if count <= 0 or count != last_delta + 1:
-        raise _invalid(f"{count} records, but the last offset delta is {last_delta}")
+        raise invalid_record(f"{count} records, but the last offset delta is {last_delta}")
     if count > config.max_batch_records:
         _reject_record_count(count, config)
     if attributes & _RESTRICTED_FLAGS:
         _check_flags(attributes, producer_id, verification)
-    if producer_id >= 0 and sequence < 0 and not attributes & TRANSACTIONAL_FLAG:
-        raise _invalid(f"invalid sequence {sequence} from producer {producer_id}")
+    if producer_id >= 0 and (sequence < 0 or producer_id >= MIRRORED_PRODUCER_BIT):
+        _check_producer(producer_id, sequence, attributes)
     codec = config.codec
     batch_codec = attributes & COMPRESSION_MASK
     if batch_codec > _LAST_CODEC:
@@ -135,6 +138,28 @@ def validate_client_batch(
     return batch, header
 
 
+def _check_producer(producer_id: int, sequence: int, attributes: int) -> None:
+    if producer_id >= MIRRORED_PRODUCER_BIT:
+        raise invalid_record(
+            f"producer id {producer_id} is reserved for mirrors; get one with InitProducerId"
+        )
+    if not attributes & TRANSACTIONAL_FLAG:
+        raise invalid_record(f"invalid sequence {sequence} from producer {producer_id}")
+
+
+def check_batch_limits(header: BatchHeader, config: LogConfig) -> None:
+    """Apply the limits on size, records and codec to a batch that is stored unchanged. Raises KafkaError."""
+    size = header.size
+    if size > config.max_message_bytes:
+        raise _too_large(ErrorCode.MESSAGE_TOO_LARGE, size, "max.message.bytes", config.max_message_bytes)
+    if size > config.segment_bytes:
+        raise _too_large(ErrorCode.RECORD_LIST_TOO_LARGE, size, "segment.bytes", config.segment_bytes)
+    if header.record_count > config.max_batch_records:
+        _reject_record_count(header.record_count, config)
+    if (codec := header.attributes & COMPRESSION_MASK) > _LAST_CODEC:
+        raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {codec}")
+
+
 def _too_large(code: ErrorCode, size: int, setting: str, limit: int) -> KafkaError:
     return KafkaError(code, f"the batch has {size} bytes, but {setting} is {limit}")
 
@@ -150,7 +175,7 @@ def _reject_record_count(count: int, config: LogConfig) -> None:
 
 def _check_flags(attributes: int, producer_id: int, verification: Verification | None) -> None:
     if attributes & CONTROL_FLAG:
-        raise _invalid("clients may not write control records")
+        raise invalid_record("clients may not write control records")
     if attributes & LOG_APPEND_TIME_FLAG:
         raise KafkaError(
             ErrorCode.INVALID_TIMESTAMP, "a producer may not set the timestamp type to LogAppendTime"
@@ -161,7 +186,7 @@ def _check_flags(attributes: int, producer_id: int, verification: Verification |
             "a transactional batch needs a transactional id in the request",
         )
     if producer_id < 0:
-        raise _invalid("a transactional batch needs a producer id")
+        raise invalid_record("a transactional batch needs a producer id")
 
 
 def _timestamp_limits(config: LogConfig, now_ms: int) -> tuple[int, int]:
@@ -219,7 +244,7 @@ def _check_and_convert(
     except TooLargeError:
         raise
     except DecodeError as error:
-        raise _invalid(f"malformed records: {error}") from error
+        raise invalid_record(f"malformed records: {error}") from error
     return batch
 
 

@@ -40,6 +40,7 @@ from strandline_broker.log.names import hidden_log_key
 from strandline_broker.replica.compaction import prepare_adoption
 from strandline_broker.replica.former_copies import may_delete
 from strandline_broker.replica.partition import Partition, Recovery, recovery_of
+from strandline_broker.replica.promotion import Promotions
 from strandline_broker.seams.threads import quick_switches
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ class ReplicaManager:
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called when a led partition has a change for the store. Set it before partitions are opened."""
-        self.damage_watcher = DamageWatcher()
+        self.damage_watcher, self.promotions = DamageWatcher(), Promotions(clock)
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions each broker replicates from this one, and the replica lists included in that count.
         self._followed_by: Counter[int] = Counter()
@@ -750,6 +751,8 @@ class ReplicaManager:
         if begins and _may_have_been_hidden(topic):
             partition.inherit_transactions()
             self._inheriting[topic.topic_id, index] = None
+        if partition.log.config.mirror_promoted:
+            self.promotions.note_leader(partition)
 
     def _follow(self, partition: Partition, state: PartitionState) -> None:
         """Follow the partition's leader, or leave the partition idle if no other broker leads it."""

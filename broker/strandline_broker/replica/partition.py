@@ -44,6 +44,7 @@ from strandline_broker.replica.compaction import adopt_incomplete_log
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import NO_SEQUENCE
 from strandline_broker.wire.produce import ProduceResult
 
@@ -116,6 +117,7 @@ would bump its epoch for all partitions and resend batches that may have been wr
 _RETRIED_IN_ORDER = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
 )
+_FOLLOWING = "a mirror copies this topic from another cluster; write to that cluster, or promote the topic"
 
 
 class Partition:
@@ -309,9 +311,11 @@ class Partition:
         """Write markers for the transactions that began before `below` and that no coordinator will complete.
 
         `aborted` has the producer id and first offset of each transaction to abort; None aborts all. The markers precede
-        all records produced in this epoch, and recovery completes only when all in-sync replicas have them. Raises
-        KafkaError(KAFKA_STORAGE_ERROR).
+        all records produced in this epoch, and recovery completes only when all in-sync replicas have them. A following
+        topic gets its markers from the source instead. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
+        if self.log.config.is_following:
+            return
         for entry in self._open_transactions(below):
             committed = aborted is not None and (entry.producer_id, entry.txn_first_offset) not in aborted
             self._end_without_coordinator(entry, now_ms, committed=committed)
@@ -324,7 +328,8 @@ class Partition:
         """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
         if not self.is_leader or self.recovery is _RECOVERING_LOG:
             return []
-        return self._open_transactions(self._inherited_end)
+        inherited = self._open_transactions(self._inherited_end)
+        return [entry for entry in inherited if entry.producer_id < MIRRORED_PRODUCER_BIT]
 
     def abort_orphan(self, entry: ProducerEntry, now_ms: int) -> None:
         """Abort an inherited transaction that no coordinator knows, unless its producer's state has changed since `entry`.
@@ -333,6 +338,20 @@ class Partition:
         """
         if entry in self.inherited_transactions():
             self._end_without_coordinator(entry, now_ms, committed=False)
+
+    def mirrored_transactions(self) -> list[ProducerEntry]:
+        """Return the producers of the open transactions that a mirror has copied, oldest transaction first."""
+        entries = self.log.producers.open_transactions()
+        return [entry for entry in entries if entry.producer_id >= MIRRORED_PRODUCER_BIT]
+
+    def end_mirrored_transaction(self, entry: ProducerEntry, now_ms: int, *, committed: bool) -> None:
+        """End one of the `mirrored_transactions` of a promoted topic. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        if not self.log.config.is_following:
+            self._end_without_coordinator(entry, now_ms, committed=committed)
+
+    def _has_open_transaction(self, producer_id: int) -> bool:
+        entry = self.log.producers.get(producer_id)
+        return entry is not None and entry.txn_first_offset >= 0
 
     def _open_transactions(self, below: int) -> list[ProducerEntry]:
         if self.log.first_unstable_offset >= below:
@@ -465,6 +484,8 @@ class Partition:
             or (waiter.acks == -1 and self.isr_size < self.min_isr)
         ):
             self._reject_append()
+        if self.log.config.is_following:
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)
         if self._gap_grace_since_ms < 0:
             self._gap_grace_since_ms = now_ms
         try:
@@ -483,6 +504,20 @@ class Partition:
         row.log_start_offset = self.log.start_offset if self.tier is None else self.tier.log_start
         self._staged.append((waiter, row, staged.last_offset + 1))
         return len(self._staged) == 1
+
+    def append_mirrored(
+        self, waiter: AppendWaiter, row: ProduceResult, records: memoryview, now_ms: int
+    ) -> None:
+        """Write the result of `mirrored.join_batches`. After `commit`, `waiter` is notified when the log end is committed.
+
+        Raises KafkaError NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, KAFKA_STORAGE_ERROR.
+        """
+        if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
+            self._reject_append()
+        self.log.now_ms = now_ms
+        self.log.append_follower(records, self.leader_epoch, gaps_below=0)
+        self.bytes_in += len(records)
+        self._staged.append((waiter, row, self.log.end_offset))
 
     def _reject_append(self) -> NoReturn:
         """Raise the KafkaError for a rejected append: NOT_LEADER_OR_FOLLOWER or NOT_ENOUGH_REPLICAS."""
@@ -506,8 +541,11 @@ class Partition:
 
         `stage` accepts the first batch of a transaction only with a result obtained *before* the coordinator was queried,
         and only if no marker has arrived since. See `producers.Verification` for `bumps_epoch`. Raises the retriable
-        KafkaError(NOT_ENOUGH_REPLICAS) if the batch would continue an inherited transaction of an older producer epoch.
+        KafkaError(NOT_ENOUGH_REPLICAS) if the batch would continue an inherited transaction of an older producer epoch,
+        and POLICY_VIOLATION for a following topic.
         """
+        if self.log.config.mirror_source:
+            self._check_mirrored_producer(producer_id)
         if self.log.producers.first_unstable_offset < self._inherited_end and any(
             entry.producer_id == producer_id and entry.epoch < producer_epoch
             for entry in self.inherited_transactions()
@@ -517,16 +555,34 @@ class Partition:
             )
         return self.log.producers.verify(producer_id, producer_epoch, sequence, bumps_epoch=bumps_epoch)
 
+    def _check_mirrored_producer(self, producer_id: int) -> None:
+        """Raise KafkaError unless a producer may begin a transaction in this mirrored topic."""
+        if self.log.config.is_following:
+            self.check_leader()
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)
+        # A mirror of this topic gives both producers the same id, so their transactions must not overlap.
+        if self._has_open_transaction(producer_id | MIRRORED_PRODUCER_BIT):
+            raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, "a copied transaction has not ended here yet")
+
     def write_marker(self, waiter: AppendWaiter, row: ProduceResult, marker: Marker, now_ms: int) -> bool:
         """Stage a transaction marker. Return whether it is the first batch staged since the last commit.
 
         As with `stage`, `commit` writes the marker, and `waiter` is notified when it is committed. Markers are exempt from
         disk back-pressure. A duplicate marker is appended again and has no effect. Raises KafkaError
         INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS,
-        KAFKA_STORAGE_ERROR.
+        KAFKA_STORAGE_ERROR, and POLICY_VIOLATION for a copied transaction of a following topic.
         """
         if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
             self._reject_append()
+        is_mirrored = marker.producer_id >= MIRRORED_PRODUCER_BIT
+        if self.log.config.is_following and is_mirrored:
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)
+        if self.log.config.is_following or (
+            is_mirrored and not self._has_open_transaction(marker.producer_id)
+        ):
+            # There is no transaction to end, and a coordinator would retry a rejected marker forever.
+            waiter.partition_done(row)
+            return False
         offset = self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
         row.base_offset = offset
         self._staged.append((waiter, row, offset + 1))
@@ -920,6 +976,13 @@ class Partition:
         else:
             self._log_start_moved()
 
+    def request_log_start(self, offset: int) -> None:
+        """On the leader, raise the log start offset, in the bucket first. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        if self.tier is not None:
+            self.tier.request_log_start(offset)
+        else:
+            self.raise_log_start(offset)
+
     def _log_start_moved(self) -> None:
         self._wake_stable()
         self._notify_followers()
@@ -990,10 +1053,8 @@ class Partition:
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"offset {offset} is beyond the high watermark {self.high_watermark}",
             )
-        if self.tier is not None:
-            self.tier.request_log_start(offset)
-        else:
-            self.raise_log_start(offset)
+        self.request_log_start(offset)
+        if self.tier is None:
             await self.log.changes.wait()
             self.check_leader()
             if self.log.start_offset < offset:

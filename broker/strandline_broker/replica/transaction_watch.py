@@ -36,16 +36,23 @@ class HangingTransaction(NamedTuple):
     first_offset: int
     high_watermark: int
     open_s: float
+    is_mirrored: bool = False
+    """Whether the topic is following, so that only the source can end the transaction."""
 
     @property
     def advice(self) -> str:
         """A description of the problem and its remedy."""
+        remedy = (
+            "A Mirror copies this topic, and has not copied the transaction's end. Check that the Mirror is running "
+            "(strandline mirror status) and that the transaction has ended in the source cluster"
+            if self.is_mirrored
+            else f"If its application has stopped, abort it: strandline transactions abort --server HOST:9092 "
+            f"--topic {self.topic} --partition {self.partition} --start-offset {self.first_offset}"
+        )
         return (
             f"the transaction of producer {self.producer_id} is open since offset {self.first_offset} of partition "
             f"{self.partition} and has exceeded transaction.max.timeout.ms. It blocks read_committed consumers, and newer "
-            f"records are neither tiered nor deleted. If its application has stopped, abort it: strandline transactions "
-            f"abort --server HOST:9092 --topic {self.topic} --partition {self.partition} "
-            f"--start-offset {self.first_offset}"
+            f"records are neither tiered nor deleted. {remedy}"
         )
 
 
@@ -84,6 +91,7 @@ class TransactionWatch:
                         first,
                         partition.high_watermark,
                         now - since,
+                        partition.log.config.is_following,
                     )
                 )
         hanging.sort(key=lambda transaction: -transaction.open_s)

@@ -29,6 +29,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.api.append_mirrored import AppendMirroredHandler
 from strandline_broker.api.authorization import Access
 from strandline_broker.api.client_quotas import ClientQuotas
 from strandline_broker.api.dispatch import Dispatcher, build_registry
@@ -423,6 +424,9 @@ class Broker:
         self._dispatcher = Dispatcher(
             self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
         )
+        self._dispatcher.mirrored = AppendMirroredHandler(
+            self, self.replicas, self.disk_watch.pressure, handlers.produce.failures
+        )
         self.server = Server(self._network, self._dispatcher, config.net_limits(), audit=self.audit)
         if self.tiering is not None:
             self._create_points(self.tiering)
@@ -530,11 +534,15 @@ class Broker:
         upkeep.start(self.tasks)
         self.tasks.every(UPDATE_INTERVAL_S, self._pace_copying)
         self.tasks.every(WATCH_INTERVAL_S, self._watch_transactions)
-        self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self.coordinators.orphans.check)
+        self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self._end_orphaned_transactions)
         self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_stuck_transactions)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
+
+    async def _end_orphaned_transactions(self) -> None:
+        await self.coordinators.orphans.check()
+        await self.replicas.promotions.retry()
 
     def _watch_problems(self) -> None:
         produce, fetch = self.handlers.produce, self.handlers.fetch

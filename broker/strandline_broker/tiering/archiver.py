@@ -401,7 +401,7 @@ class Archiver:
         if self.has_ended or log.failed:
             return
         adopt_incomplete_log(log, self.leader_epoch)
-        if log.first_unstable_offset < end:
+        if log.first_unstable_offset < end and not log.config.is_following:
             assert self.remote is not None, "the manifest is loaded"
             await self._end_transactions(self.remote, end)
         if not self.has_ended:

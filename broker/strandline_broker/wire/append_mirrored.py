@@ -31,6 +31,11 @@ QUERY: Final = -1
 """As `expected_end`: change nothing, and only report the partition's offsets."""
 MIRRORED_PRODUCER_BIT: Final = 1 << 62
 """The leader sets this bit in every copied producer id. The ids of this cluster's own producers are below it."""
+FILLER_OFFSETS: Final = 1 << 30
+"""Most offsets in one of the empty batches with which the leader fills a gap.
+
+A log on its way to a distant first offset ends at a multiple of this.
+"""
 
 _TWO_INT32: Final = struct.Struct(">ii")
 _APPEND: Final = struct.Struct(">16siqqi")
@@ -49,7 +54,7 @@ class MirroredAppend(NamedTuple):
     expected_end: int
     """The log end offset that the target partition must have, or `QUERY`."""
     source_log_start: int
-    """The source's log start offset. A log that ends at offset 0 first moves there."""
+    """The source's log start offset. A log without copied batches starts there."""
     records: Buffer = b""
     """Whole batches as the source stores them, in offset order, from `expected_end` on. There may be gaps."""
 

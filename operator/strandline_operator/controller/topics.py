@@ -25,6 +25,7 @@ from typing import Final
 from uuid import UUID
 
 from strandline_broker.cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
+from strandline_broker.cluster.mirroring import MIRROR_SETTINGS, mirror_rejection, mirror_settings
 from strandline_broker.cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
@@ -110,6 +111,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     if sets is not None and not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
     config = _effective_config(world, topic, sets, outcome.problems)
+    if config is not None:
+        config = _with_mirror_settings(world, config, sets, outcome.problems)
     if sets is None:
         _create_or_undelete(world, topic, config, outcome, placer)
     else:
@@ -358,6 +361,25 @@ def _effective_config(
         problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}", stalled=True))
         return None
     return tenancy.cap_retention(tenant, {**defaults, **own})
+
+
+def _with_mirror_settings(
+    world: World, config: dict[str, str], sets: TopicSets | None, problems: list[Problem]
+) -> dict[str, str] | None:
+    """Return the config with the mirror settings that any slice has, because these are never removed or reverted.
+
+    If the config contradicts them, add the reason to `problems` and return None.
+    """
+    stored: dict[str, str] = {}
+    for slice_ in sets.slices if sets is not None else ():
+        stored |= mirror_settings(slice_.config)
+    if sets is None and not world.settled:
+        return config  # nothing is created before the brokers have announced their format versions
+    if rejection := mirror_rejection(config, stored if sets is not None else None, world.format_version):
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {rejection}", stalled=True))
+        return None
+    others = {name: text for name, text in config.items() if name not in MIRROR_SETTINGS}
+    return others | mirror_settings(config) | stored
 
 
 def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[int, ...]] | None:

@@ -27,7 +27,8 @@ from strandline_broker.cluster.topic_config import (
 from strandline_operator.validation.schema import Problem, definitions_directory
 
 Table = Mapping[str, TopicConfig]
-TABLES: Mapping[str, Table] = {TOPIC: TOPIC_CONFIGS, CLUSTER: {**TOPIC_CONFIGS, **CLUSTER_SETTINGS}}
+_TOPIC_DEFAULTS: Table = {name: config for name, config in TOPIC_CONFIGS.items() if not config.per_topic}
+TABLES: Mapping[str, Table] = {TOPIC: TOPIC_CONFIGS, CLUSTER: {**_TOPIC_DEFAULTS, **CLUSTER_SETTINGS}}
 """The settings that `spec.config` accepts, by kind."""
 
 
@@ -64,7 +65,7 @@ def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
     for name in topics.keys() & unknown.keys():
         topic_config.parse_value(name, topics[name])
     if kind == CLUSTER:
-        cluster_settings.validate({n: t for n, t in config.items() if n not in TOPIC_CONFIGS}, tiering=True)
+        cluster_settings.validate({n: t for n, t in config.items() if n not in _TOPIC_DEFAULTS}, tiering=True)
     return dict(config)
 
 
@@ -164,6 +165,8 @@ def _non_integer_condition(config: TopicConfig) -> tuple[str, str]:
         return _if_matches(
             _FLOAT, in_range
         ), f'a number from {config.minimum} to {config.maximum}, in quotes: "0.5"'
+    if config.pattern is not None:
+        return f"x.matches('^({config.pattern[0]})?$')", config.pattern[1]
     if config.type is not ConfigType.LIST:
         return f"x in [{', '.join(map(repr, config.choices))}]", f"one of {', '.join(config.choices)}"
     item = "|".join(config.choices) or "[0-9]+:[0-9]+"

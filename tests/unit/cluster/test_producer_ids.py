@@ -21,9 +21,9 @@ def test_blocks_follow_each_other() -> None:
     assert next_block(ClusterState("dev", next_producer_id_block=7)) == range(7000, 8000)
 
 
-def test_ids_end_with_int64() -> None:
-    last = (2**63) // BLOCK_SIZE - 1
-    assert next_block(ClusterState("dev", next_producer_id_block=last))[-1] < 2**63
+def test_ids_end_below_those_of_mirrors() -> None:
+    last = (2**62) // BLOCK_SIZE - 1
+    assert next_block(ClusterState("dev", next_producer_id_block=last))[-1] < 2**62
     with pytest.raises(OverflowError):
         next_block(ClusterState("dev", next_producer_id_block=last + 1))
 

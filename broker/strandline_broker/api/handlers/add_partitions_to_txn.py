@@ -1,6 +1,7 @@
 """AddPartitionsToTxn (key 24), versions 0-5.
 
-Differences from Kafka: on the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
+Differences from Kafka: on the inter-broker listener, a topic name may include the topic id (`TxnPartition`). A topic that
+follows a mirror's source is rejected with POLICY_VIOLATION.
 
 Version notes: clients send v0-3 for one transaction, and either all partitions are added or none. Brokers send v4 and later
 for several transactions, to add partitions or only to verify them (KIP-890). v2 PRODUCER_FENCED, v3 flexible, v5
@@ -18,6 +19,7 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import has_partition
 from strandline_broker.api.topics import is_internal
 from strandline_broker.api.transactions import error_for_version, partition_named
+from strandline_broker.cluster.mirroring import is_following
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
@@ -83,6 +85,8 @@ def _rejected_partitions(
                 rejected[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             elif not has_partition(broker.view, topic.name, index):
                 rejected[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            elif is_following(broker.view.topics[topic.name].config):
+                rejected[topic.name, index] = ErrorCode.POLICY_VIOLATION
     return rejected
 
 

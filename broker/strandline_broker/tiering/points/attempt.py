@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.flush import describe, is_opted_out
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.mirroring import is_following
 from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET
 from strandline_broker.tiering.points.cuts import LEADER_CHANGED
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from strandline_tiered.keys import PointName
 
 LIST_TIMEOUT_S = 10.0
+FOLLOWING = "copied by a mirror"
+"""A point would abort open transactions, which the mirror's source may still commit."""
 
 
 class CoverageError(AttemptError):
@@ -28,11 +31,11 @@ class CoverageError(AttemptError):
 
 
 class _Role(NamedTuple):
-    """A partition's leader and epoch. `uploads` is false if its topic opted out."""
+    """A partition's leader and epoch. `excluded` is why no point covers its topic, or an empty string."""
 
     leader: int
     leader_epoch: int
-    uploads: bool
+    excluded: str
 
 
 class Attempt:
@@ -86,9 +89,11 @@ class Attempt:
         for part in view.partition_sets():
             if part.topic_id in view.purged_ids:
                 continue
-            uploads = part.topic_name in INTERNAL_TOPICS or not is_opted_out(part.config)
+            excluded = FOLLOWING if is_following(part.config) else ""
+            if part.topic_name not in INTERNAL_TOPICS and is_opted_out(part.config):
+                excluded = OPTED_OUT
             for index, state in enumerate(part.partitions, part.first_partition):
-                roles[part.topic_id, index] = _Role(state.leader, state.leader_epoch, uploads)
+                roles[part.topic_id, index] = _Role(state.leader, state.leader_epoch, excluded)
         for topic in view.topics.values():
             known = self.topics.get(topic.topic_id, PointTopic("", 0))
             self.topics[topic.topic_id] = PointTopic(
@@ -107,10 +112,10 @@ class Attempt:
             if (topic_id, index) not in self._roles
         }
         for key, role in self._roles.items():
-            if role.uploads and role.leader != NO_LEADER:
+            if not role.excluded and role.leader != NO_LEADER:
                 assigned[role.leader][key] = role.leader_epoch
             else:
-                omitted[key] = "offline" if role.uploads else OPTED_OUT
+                omitted[key] = role.excluded or "offline"
         self._omit(omitted)
         await self._exchange(
             {
@@ -130,11 +135,7 @@ class Attempt:
             raise AttemptError("the PartitionSets cannot be listed")
         roles = self._read_view()
         changed = {key: LEADER_CHANGED for key, role in self._roles.items() if roles.get(key) != role}
-        new = {
-            key: "just created" if role.uploads else OPTED_OUT
-            for key, role in roles.items()
-            if key not in self._roles
-        }
+        new = {key: role.excluded or "just created" for key, role in roles.items() if key not in self._roles}
         self._omit(changed | new)
 
     async def _send(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
@@ -158,8 +159,13 @@ class Attempt:
         if internal:
             raise AttemptError(self.describe(internal)[0])
         if self._may_omit is not None:
+            may_omit = self._may_omit
             lost = self.describe(
-                {key: reason for key, reason in reasons.items() if key not in self._may_omit}
+                {
+                    key: reason
+                    for key, reason in reasons.items()
+                    if key not in may_omit and reason != FOLLOWING
+                }
             )
             if lost:
                 raise CoverageError(lost[0])

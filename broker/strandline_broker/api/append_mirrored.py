@@ -1,0 +1,271 @@
+"""AppendMirrored (key 10001), version 0: Strandline's own request, which is not advertised (design section 6.8).
+
+The copier of a mirror appends the source's batches, with their offsets, to following topics. The request needs Write and
+AlterConfigs on each topic. Produce quotas and disk back-pressure apply, and the response waits as with `acks=all`.
+
+A task handles each request while its connection is muted, so the appends of one connection keep their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from functools import partial
+from math import ceil
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_broker.api.authorization import ALTER_TOPIC_CONFIGS, WRITE_TOPIC
+from strandline_broker.audit import Change
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_broker.log import mirrored
+from strandline_broker.log.inspection import in_thread
+from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.replica.partition import Recovery
+from strandline_broker.security.quotas import Limit
+from strandline_broker.wire.append_mirrored import (
+    QUERY,
+    AppendMirroredResponse,
+    MirroredResult,
+    decode_request,
+    encode_response,
+)
+from strandline_broker.wire.produce import new_result
+
+if TYPE_CHECKING:
+    from strandline_broker.api.context import BrokerApi
+    from strandline_broker.api.outcomes import Failures
+    from strandline_broker.audit import Actor
+    from strandline_broker.net.connection import Connection
+    from strandline_broker.replica.disk_pressure import DiskPressure
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.wire.apis import RequestHeader
+    from strandline_broker.wire.append_mirrored import MirroredAppend
+    from strandline_broker.wire.produce import ProduceResult
+
+logger = logging.getLogger(__name__)
+
+MAX_WAITING_BYTES: Final = 128 << 20
+"""Most bytes of unfinished requests, across all clients."""
+MAX_AUDITED: Final = 10_000
+"""The pairs of connection and topic that are remembered, so that each is audited once."""
+_SLICE_S: Final = 0.002
+
+
+class _Append:
+    """One partition of a request, and the `replica.partition.AppendWaiter` of its batches."""
+
+    def __init__(self, request: MirroredAppend) -> None:
+        self.acks = -1
+        self.waits_below_min_isr = False
+        self.request = request
+        self.partition: Partition | None = None
+        self.error: KafkaError | None = None
+        self.committed: asyncio.Future[None] | None = None
+        """Set once the batches are written. It completes when they are committed or have failed."""
+        self.log_start = 0
+        """The log start offset to set after the commit, if these are the partition's first batches."""
+
+    def partition_done(self, row: ProduceResult) -> None:
+        """Record the outcome of the replication."""
+        assert self.committed is not None, "the batches were written"
+        if row.error_code:
+            self.error = KafkaError(ErrorCode(row.error_code))
+        self.committed.set_result(None)
+
+    def result(self) -> MirroredResult:
+        """Return the row of the response."""
+        error, partition = self.error or KafkaError(ErrorCode.NONE), self.partition
+        row = MirroredResult(
+            self.request.topic_id, self.request.partition, error.code, error_message=error.message or None
+        )
+        if partition is None or not partition.is_leader or partition.recovery is Recovery.LOG:
+            return row if self.error else row._replace(error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        return row._replace(
+            log_end=partition.log_end_offset,
+            high_watermark=partition.high_watermark,
+            last_stable_offset=partition.last_stable_offset,
+            log_start=partition.log_start_offset,
+            leader_epoch=partition.leader_epoch,
+        )
+
+
+class AppendMirroredHandler:
+    """Handles the AppendMirrored requests of all connections."""
+
+    def __init__(
+        self, broker: BrokerApi, replicas: ReplicaManager, pressure: DiskPressure, failures: Failures
+    ) -> None:
+        self._broker = broker
+        self._replicas = replicas
+        self._pressure = pressure
+        self._failures = failures
+        self._tasks: dict[asyncio.Task[None], int] = {}
+        self._waiting_bytes = 0
+        self._audited: OrderedDict[tuple[Actor, bytes], None] = OrderedDict()
+
+    def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
+        """Start a request, or return HOLD while it must wait for its quota. Raises DecodeError."""
+        quotas, size = self._broker.quotas, len(frame)
+        if quotas.on_produce and quotas.holds(connection, Limit.PRODUCE):
+            return HOLD
+        is_full = self._waiting_bytes > 0 and self._waiting_bytes + size > MAX_WAITING_BYTES
+        # The connection reuses its buffer, and the batches are patched in place.
+        request = decode_request(frame if is_full else memoryview(bytearray(frame)), header.body_offset)
+        appends = [_Append(append) for append in request.appends]
+        if is_full:
+            text = "too many copied batches are waiting for their replicas; try again"
+            error = LimitReached("batches_to_look_into", ErrorCode.REQUEST_TIMED_OUT, text)
+            for append in appends:
+                append.error = error
+            return self._respond(connection, header, appends, size)
+        timeout_s = min(max(request.timeout_ms, 0), self._broker.config.request_timeout_max_ms) / 1000
+        pending = Pending(mute=True)
+
+        async def run() -> None:
+            try:
+                await self._append_all(connection, header, appends, timeout_s)
+                pending.complete(self._respond(connection, header, appends, size))
+            except Exception:
+                # Close the connection on an internal error, so that the client retries instead of waiting forever.
+                logger.exception("AppendMirrored failed")
+                connection.close("AppendMirrored failed")
+
+        task = asyncio.get_running_loop().create_task(run())
+        self._tasks[task] = size
+        self._waiting_bytes += size
+        task.add_done_callback(self._on_task_done)
+        return pending
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._waiting_bytes -= self._tasks.pop(task)
+
+    def close(self) -> None:
+        """Cancel the unfinished requests."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _respond(
+        self, connection: Connection, header: RequestHeader, appends: list[_Append], size: int
+    ) -> bytes:
+        """Throttle the connection for disk pressure or its quota, and return the response."""
+        pause_s = self._pressure.pause_s(size, self._broker.clock.monotonic())
+        if self._broker.quotas.on_produce:
+            pause_s = max(pause_s, self._broker.quotas.record_produce(connection, size))
+        if pause_s > 0:
+            connection.throttle(pause_s)
+        response = AppendMirroredResponse(ceil(1000 * pause_s), [append.result() for append in appends])
+        return encode_response(header.correlation_id, response)
+
+    async def _append_all(
+        self, connection: Connection, header: RequestHeader, appends: list[_Append], timeout_s: float
+    ) -> None:
+        now = self._broker.clock.monotonic
+        deadline, slice_end = now() + timeout_s, now() + _SLICE_S
+        for append in appends:
+            try:
+                append.partition = self._authorized_partition(connection, append.request)
+                await self._append(append, append.partition)
+            except KafkaError as error:
+                append.error = error
+            if append.committed is not None:
+                self._audit(connection.actor._replace(client_id=header.client_id), append)
+            if now() >= slice_end:
+                await asyncio.sleep(0)
+                slice_end = now() + _SLICE_S
+        waiting = [append.committed for append in appends if append.committed and not append.committed.done()]
+        if waiting:
+            await asyncio.wait(waiting, timeout=max(deadline - now(), 0))
+        for append in appends:
+            if append.partition is not None:
+                self._finish(append, append.partition)
+
+    def _authorized_partition(self, connection: Connection, request: MirroredAppend) -> Partition:
+        """Return the local replica that an append names. Raises KafkaError."""
+        broker = self._broker
+        topic = broker.view.topic_by_id(UUID(bytes=request.topic_id))
+        if topic is None:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
+        broker.access.check(connection, WRITE_TOPIC, topic.topic_name)
+        broker.access.check(connection, ALTER_TOPIC_CONFIGS, topic.topic_name)
+        return self._replicas.partition(request.topic_id, request.partition)
+
+    async def _append(self, append: _Append, partition: Partition) -> None:
+        """Validate and write the batches of one partition. Raises KafkaError."""
+        request, log = append.request, partition.log
+        _check_target(partition, request)
+        if request.expected_end == QUERY:
+            return
+        if request.records and self._pressure.is_rejecting:
+            raise self._pressure.reject_batch()
+        batches = mirrored.validate_batches(memoryview(request.records), request.expected_end, log.config)
+        if batches and log.config.compact:
+            await in_thread(partial(mirrored.validate_records, batches, log.config))
+            _check_target(partition, request)
+        mirrored.check_open_transactions(log, batches)
+        end_offset = batches[-1].header.next_offset if batches else request.expected_end
+        if mirrored.has_no_copied_batch(log):
+            append.log_start = request.source_log_start
+            end_offset = max(end_offset, request.source_log_start)
+        records = mirrored.join_batches(batches, request.expected_end, end_offset, partition.leader_epoch)
+        partition.append_mirrored(append, new_result(partition.index), records, self._broker.clock.now_ms())
+        append.committed = asyncio.get_running_loop().create_future()
+        if log.end_offset < end_offset:
+            text = f"the gap is too long for one append; continue from offset {log.end_offset}"
+            append.error = KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, text)
+        if partition.commit():
+            log.sync_soon()
+
+    def _finish(self, append: _Append, partition: Partition) -> None:
+        """Fail an append that has timed out, or set the first log start offset."""
+        if append.committed is not None and not append.committed.done():
+            partition.pending_appends.forget(append)
+            append.error = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
+            self._failures.produce_waits(partition)
+        elif append.error is not None:
+            self._failures.produce_failed(partition, append.error.code, append.error.message)
+        elif (
+            partition.is_leader and partition.log_start_offset < append.log_start <= partition.high_watermark
+        ):
+            try:
+                partition.request_log_start(append.log_start)
+            except KafkaError as error:
+                append.error = error
+
+    def _audit(self, actor: Actor, append: _Append) -> None:
+        """Record a connection's first append to a topic, because the caller chooses offsets and ends transactions."""
+        assert append.partition is not None, "the batches were written"
+        key = (actor, append.request.topic_id)
+        if key not in self._audited:
+            self._audited[key] = None
+            if len(self._audited) > MAX_AUDITED:
+                self._audited.popitem(last=False)
+            change = Change(
+                "Topic", append.partition.topic, ErrorCode.NONE, {"source": append.request.source}
+            )
+            self._broker.audit.record_change(actor, "AppendMirrored", change)
+
+
+def _check_target(partition: Partition, request: MirroredAppend) -> None:
+    """Raise KafkaError unless this broker leads a following partition that the request continues."""
+    partition.check_leader()
+    log, config = partition.log, partition.log.config
+    if not config.is_following:
+        state = "is promoted" if config.mirror_source else "was not created with mirror.source"
+        raise KafkaError(ErrorCode.POLICY_VIOLATION, f"the topic {state}, so only producers write to it")
+    if request.source != config.mirror_source:
+        raise KafkaError(ErrorCode.INCONSISTENT_TOPIC_ID, f"the topic follows {config.mirror_source}")
+    if request.expected_end == QUERY:
+        return
+    if request.expected_end != log.end_offset:
+        raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, f"the log ends at offset {log.end_offset}")
+    if not 0 <= request.source_log_start <= log.end_offset + mirrored.MAX_GAP:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"the source cannot start at {request.source_log_start}")
+    if request.source_log_start > log.end_offset and not mirrored.has_no_copied_batch(log):
+        raise KafkaError(
+            ErrorCode.OFFSET_OUT_OF_RANGE,
+            f"the source has deleted offsets {log.end_offset} to {request.source_log_start - 1} before they were copied",
+        )

@@ -1,0 +1,186 @@
+"""The leader's validation and conversion of the batches that a mirror copies (design section 6.8). This module does no I/O.
+
+The caller of AppendMirrored is an ordinary client, so the limits of `log.validate` apply. The rules for producers do not:
+a source's batch may be a marker, may have lost records to compaction, and keeps its timestamps and its codec.
+
+Empty batches fill the gaps between the source's batches. Recovery, verification and followers take a gap for damage unless
+this log's own compaction explains it, and a log without gaps needs no exception from that rule.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
+from strandline_broker.limits import LimitReached
+from strandline_broker.log.inspection import releasing_gil
+from strandline_broker.log.validate import check_batch_limits, invalid_record
+from strandline_broker.wire.append_mirrored import FILLER_OFFSETS, MIRRORED_PRODUCER_BIT
+from strandline_broker.wire.batch import (
+    COMPRESSION_MASK,
+    HEADER_SIZE,
+    MAGIC,
+    MAGIC_OFFSET,
+    PRODUCER_ID_OFFSET,
+    build_batch,
+    crc_ok,
+    iter_record_summaries,
+    iter_records,
+    read_end_txn_marker,
+    read_header,
+    set_crc,
+    set_leader_epoch,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from strandline_broker.log.config import LogConfig
+    from strandline_broker.log.log import Log
+    from strandline_broker.wire.batch import BatchHeader
+
+MAX_OFFSET: Final = 1 << 62
+MAX_GAP: Final = 1 << 44
+"""Most offsets that a batch may skip. Every 2**31 of them cost a segment."""
+MAX_APPEND_OFFSETS: Final = 16 * FILLER_OFFSETS
+"""Most offsets that one append adds to a log, which limits the segments that it creates."""
+MAX_OPEN_TRANSACTIONS: Final = 10_000
+"""Limit for one partition. No coordinator limits copied transactions, and their producers cannot be evicted."""
+_MAX_CONTROL_BYTES: Final = 1 << 10
+_PRODUCER_ID: Final = struct.Struct(">q")
+
+
+class MirroredBatch(NamedTuple):
+    """A validated batch. `header` has the producer id that this log stores."""
+
+    header: BatchHeader
+    data: memoryview
+
+
+def validate_batches(records: memoryview, first_offset: int, config: LogConfig) -> list[MirroredBatch]:
+    """Validate whole batches from `first_offset` on, and set `MIRRORED_PRODUCER_BIT` in place. Raises KafkaError."""
+    batches = []
+    position, next_offset = 0, first_offset
+    while position < len(records):
+        header = _header_at(records, position)
+        data = records[position : position + header.size]
+        check_batch_limits(header, config)
+        if not crc_ok(data):
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"wrong checksum at offset {header.base_offset}")
+        _check_offsets(header, next_offset)
+        if header.is_transactional and header.producer_id < 0:
+            raise invalid_record(f"the transactional batch at offset {header.base_offset} has no producer id")
+        if header.is_control:
+            _check_marker(header, data)
+        if 0 <= header.producer_id < MIRRORED_PRODUCER_BIT:
+            _PRODUCER_ID.pack_into(data, PRODUCER_ID_OFFSET, header.producer_id | MIRRORED_PRODUCER_BIT)
+            set_crc(data)
+            header = read_header(data)
+        batches.append(MirroredBatch(header, data))
+        position, next_offset = position + header.size, header.next_offset
+    return batches
+
+
+def _header_at(records: memoryview, position: int) -> BatchHeader:
+    left = len(records) - position
+    if left > MAGIC_OFFSET and (magic := records[position + MAGIC_OFFSET]) != MAGIC:
+        raise KafkaError(
+            ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+            f"magic {magic}: only record batch format v2 is supported",
+        )
+    if left < HEADER_SIZE or not HEADER_SIZE <= (header := read_header(records, position)).size <= left:
+        raise invalid_record(f"the last {left} bytes do not begin with a whole batch")
+    return header
+
+
+def _check_offsets(header: BatchHeader, next_offset: int) -> None:
+    base_offset, delta = header.base_offset, header.last_offset_delta
+    if not next_offset <= base_offset <= min(next_offset + MAX_GAP, MAX_OFFSET):
+        raise invalid_record(f"a batch at offset {base_offset} cannot follow offset {next_offset - 1}")
+    if delta < 0 or not 0 <= header.record_count <= delta + 1:
+        raise invalid_record(f"{header.record_count} records, but the last offset delta is {delta}")
+    if header.record_count == 0 and header.size != HEADER_SIZE and not header.attributes & COMPRESSION_MASK:
+        raise invalid_record(f"the batch at offset {base_offset} has bytes but no records")
+
+
+def _check_marker(header: BatchHeader, data: memoryview) -> None:
+    """Accept one transaction marker, or the empty batch that the source's cleaner has left of it."""
+    problem = "is not a transaction marker"
+    if header.is_transactional and header.last_offset_delta == 0 and header.size <= _MAX_CONTROL_BYTES:
+        try:
+            if all(read_end_txn_marker(record) for record in iter_records(data, _MAX_CONTROL_BYTES)):
+                return
+        except DecodeError as error:
+            problem = f"is malformed: {error}"
+    raise invalid_record(f"the control batch at offset {header.base_offset} {problem}")
+
+
+def validate_records(batches: Iterable[MirroredBatch], config: LogConfig) -> None:
+    """Validate the records that the cleaner will read. Call it in a thread. Raises KafkaError.
+
+    A record may lack a key, because the source may have stored it before the topic became compacted.
+    """
+    for header, data in batches:
+        next_offset = header.base_offset
+        summaries = iter_record_summaries(
+            data, config.max_decompressed_bytes, max_headers=config.max_batch_records
+        )
+        try:
+            for offset, _, _ in releasing_gil(summaries) if header.record_count > 1 else summaries:
+                if not next_offset <= offset <= header.last_offset:
+                    raise DecodeError(f"offset {offset} is out of order")
+                next_offset = offset + 1
+        except TooLargeError as error:
+            text = f"{error}; max.message.bytes is {config.max_message_bytes}"
+            raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
+        except DecodeError as error:
+            raise invalid_record(f"malformed records at offset {header.base_offset}: {error}") from error
+
+
+def check_open_transactions(log: Log, batches: Iterable[MirroredBatch]) -> None:
+    """Raise KafkaError(INVALID_RECORD) if the batches would leave more than `MAX_OPEN_TRANSACTIONS` open."""
+    headers = [header for header, _ in batches if header.is_transactional]
+    if not headers:
+        return
+    producer_ids = {entry.producer_id for entry in log.producers.open_transactions()}
+    for header in headers:
+        if not header.is_control:
+            producer_ids.add(header.producer_id)
+        elif header.record_count:
+            producer_ids.discard(header.producer_id)
+    if len(producer_ids) > MAX_OPEN_TRANSACTIONS:
+        raise invalid_record(f"a partition may have {MAX_OPEN_TRANSACTIONS} open transactions")
+
+
+def has_no_copied_batch(log: Log) -> bool:
+    """Return whether the log ends at 0, or has only the first empty batches of a long way to the source's log start."""
+    fillers, rest = divmod(log.end_offset, FILLER_OFFSETS)
+    return rest == 0 and log.size_bytes <= fillers * HEADER_SIZE
+
+
+def join_batches(
+    batches: Sequence[MirroredBatch], first_offset: int, end_offset: int, leader_epoch: int
+) -> memoryview:
+    """Return a log without gaps from `first_offset` to `end_offset`, or its first `MAX_APPEND_OFFSETS` offsets."""
+    parts: list[bytes | memoryview] = []
+    limit, next_offset = first_offset + MAX_APPEND_OFFSETS, first_offset
+
+    def fill(until: int) -> None:
+        for base_offset in range(next_offset, min(until, limit), FILLER_OFFSETS):
+            last_offset = min(base_offset + FILLER_OFFSETS, until) - 1
+            parts.append(
+                build_batch((), base_offset=base_offset, last_offset=last_offset, leader_epoch=leader_epoch)
+            )
+
+    for header, data in batches:
+        if header.base_offset >= limit:
+            end_offset = header.base_offset
+            break
+        if header.base_offset > next_offset:
+            fill(header.base_offset)
+        set_leader_epoch(data, leader_epoch)
+        parts.append(data)
+        next_offset = header.next_offset
+    fill(end_offset)
+    return memoryview(b"".join(parts))

@@ -1,0 +1,146 @@
+"""A following topic is tiered, compacted and restored, and no broker decides the outcome of its transactions."""
+
+import asyncio
+
+import pytest
+from tests.harness.bootstrapping import site
+from tests.harness.in_process import run, until
+from tests.harness.mirrored import (
+    FOLLOWING,
+    alter,
+    copy,
+    data,
+    in_transaction,
+    marker,
+    promote,
+    read,
+    read_leader,
+    send,
+)
+from tests.harness.points.cluster import source
+from tests.harness.trio import TOPIC, patch_spec
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.replica.partition import Recovery
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+from strandline_tiered.verify import Verifier
+
+SEGMENTS = {"internal.segment.bytes": "400"}
+
+
+async def uploaded(cluster, offset):
+    """Wait until the bucket has the records below `offset`."""
+    leader = cluster.three.leader()
+    partition = leader.replicas.find(TOPIC, 0)
+    await until(lambda: partition.tier.remote is not None and partition.tier.remote.end_offset >= offset)
+    return partition
+
+
+def restored(directory, cluster):
+    bootstrap = {"fromBucket": "Required", "clusterId": str(cluster.cluster_id), "recoveryTarget": "Point"}
+    return site(directory, cluster.lose(), bootstrap=bootstrap)
+
+
+async def serving(place):
+    await place.reaches("Completed")
+    broker = await place.start_broker()
+    await until(
+        lambda: (
+            (partition := broker.replicas.find(TOPIC, 0)) is not None
+            and partition.is_leader
+            and partition.recovery is Recovery.NONE
+        )
+    )
+    return broker, broker.replicas.find(TOPIC, 0), await place.made.connect(broker)
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_gaps_in_the_bucket_are_no_damage(policy, tmp_path):
+    async def scenario():
+        settings = {"log_retention_check_interval_ms": "500", "log_cleaner_backoff_ms": "500"}
+        async with source(tmp_path, **settings) as cluster:
+            config = {
+                "cleanup.policy": policy,
+                "local.retention.bytes": "1",
+                "min.cleanable.dirty.ratio": "0",
+            }
+            await cluster.create(TOPIC, config=FOLLOWING | SEGMENTS | config)
+            three, offsets = cluster.three, [100, 101, 116, 4096, *range(1 << 32, (1 << 32) + 24, 2)]
+            await three.in_sync(3)
+            await copy(three, 0, *(data(at, b"v" * 50, key=b"%d" % at) for at in offsets), start=100)
+            partition = await uploaded(cluster, offsets[-4])
+            await asyncio.sleep(5)
+            assert partition.log_start_offset == 100
+            assert (partition.log.start_offset > 4096) == (policy == "delete")
+            assert [offset for offset, _ in await read_leader(three, 100)] == offsets
+            findings = []
+            await Verifier(cluster.memory, findings.append, log_check=BatchCheck).run()
+            assert [finding for finding in findings if finding.is_damage] == []
+            assert [three.partition(n).log.damage for n in range(3)] == [[], [], []]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+@pytest.mark.parametrize("commit", [False, True])
+def test_a_restore_leaves_a_transaction_to_the_source_or_ends_it_as_the_bucket_says(
+    commit, is_promoted, tmp_path
+):
+    async def scenario():
+        async with source(tmp_path) as cluster:
+            await cluster.create(TOPIC, config=FOLLOWING | SEGMENTS)
+            await cluster.three.in_sync(3)
+            value, end = b"v" * 300, marker(1, commit=commit)
+            await copy(cluster.three, 0, in_transaction(0, value))
+            point = await cluster.take_point()
+            assert list(point.uncovered.values()) == ["copied by a mirror"]
+            await copy(cluster.three, 1, end)
+            await uploaded(cluster, 1)
+            async with restored(tmp_path, cluster) as place:
+                broker, partition, client = await serving(place)
+                assert "copied by a mirror" in place.status["point"]["uncovered"][0]
+                await patch_spec(place.store, "Topic", TOPIC, "config", {"retention.ms": "-1"})
+                await asyncio.sleep(3)
+                assert (partition.log.end_offset, partition.last_stable_offset) == (1, 0)
+                assert partition.log.config.is_following
+                if is_promoted:
+                    assert not (await alter(client, {"mirror.promoted": "true"})).error_code
+                    # A mirror of this topic could not tell this producer from the copied one.
+                    with pytest.raises(Exception, match="copied transaction has not ended"):
+                        partition.verify(7, 0, 0)
+                    await until(lambda: partition.last_stable_offset == 2)
+                else:
+                    assert not (await send(client, broker, 1, end)).results[0].error_code
+                assert await read(client) == ([(0, value)] if commit else [])
+                assert bool(partition.log.aborted_transactions(0, 2)) is not commit
+
+    run(scenario())
+
+
+def test_a_promotion_survives_a_restore_and_a_source_that_was_a_mirror_keeps_its_producer_ids(tmp_path):
+    async def scenario():
+        async with source(tmp_path) as cluster:
+            await cluster.create(TOPIC, config=FOLLOWING)
+            three, copied = cluster.three, MIRRORED_PRODUCER_BIT | 7
+            await three.in_sync(3)
+            await copy(
+                three,
+                0,
+                in_transaction(0, b"aborted", producer_id=copied),
+                marker(1, commit=False, producer_id=copied),
+                in_transaction(2, b"committed", producer_epoch=0),
+                marker(3, commit=True),
+                in_transaction(4, b"open", producer_id=copied + 1),
+            )
+            await promote(three)
+            assert await read_leader(three) == [(2, b"committed")]
+            assert (await cluster.take_point()).uncovered == {}
+            async with restored(tmp_path, cluster) as place:
+                broker, partition, client = await serving(place)
+                await patch_spec(place.store, "Topic", TOPIC, "config", FOLLOWING)
+                await asyncio.sleep(1)
+                result = (await send(client, broker, 6, data(6, b"late"))).results[0]
+                assert (result.error_code, partition.last_stable_offset) == (ErrorCode.POLICY_VIOLATION, 6)
+
+    run(scenario())
