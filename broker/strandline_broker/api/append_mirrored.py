@@ -118,7 +118,7 @@ class AppendMirroredHandler:
         appends = [_Append(append) for append in request.appends]
         if is_full:
             text = "too many copied batches are waiting for their replicas; try again"
-            error = LimitReached("batches_to_look_into", ErrorCode.REQUEST_TIMED_OUT, text)
+            error = LimitReached("mirrored_bytes", ErrorCode.REQUEST_TIMED_OUT, text)
             for append in appends:
                 append.error = error
             return self._respond(connection, header, appends, size)

@@ -230,6 +230,8 @@ def commit_problem(partition: Partition, end: int) -> str:
         return "fewer in-sync replicas than min.insync.replicas"
     for producer in partition.producers:
         if 0 <= producer.txn_first_offset < end:
+            if partition.log.config.is_following:
+                return "open transaction whose end the Mirror has not copied"
             return f"open transaction of producer {producer.producer_id}"
     return ""
 

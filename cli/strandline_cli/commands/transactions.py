@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import click
 
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_cli.client.admin import python_client
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.connection import (
@@ -136,6 +137,13 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
     if items:
         columns = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRANSACTIONAL-ID")
         print_table(columns, [item.values() for item in items])
+        if copied := sorted(
+            {write.partition[0] for write in found if write.producer_id >= MIRRORED_PRODUCER_BIT}
+        ):
+            warn(
+                f"a Mirror has copied the transactions in {', '.join(copied)}. Only the source or a promotion ends them; "
+                "see strandline mirror status"
+            )
     else:
         click.echo(f"no {'hanging' if hanging else 'open'} transactions", err=True)
 
