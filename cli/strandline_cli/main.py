@@ -28,6 +28,7 @@ COMMANDS = {
     "acls": ("acls", "List, create and delete ACLs."),
     "quotas": ("quotas", "List, set and delete client quotas."),
     "transactions": ("transactions", "List, describe and abort transactions."),
+    "mirror": ("mirror", "Copy topics from another cluster with the same offsets."),
     "console": ("console", "Browse topics, records, groups and ACLs in a web browser."),
     "brokers": ("inspect", "List and describe brokers."),
     "clusters": ("inspect", ""),

@@ -24,15 +24,19 @@ class Reason(StrEnum):
     SOURCE_UNAVAILABLE = "SourceUnavailable"
     TARGET_UNAVAILABLE = "TargetUnavailable"
     ACCESS_DENIED = "AccessDenied"
+    SOURCE_REJECTED = "SourceRejected"
     TARGET_REJECTED = "TargetRejected"
     AUTHORIZATION_DISABLED = "AuthorizationDisabled"
     SETTINGS_DIFFER = "SettingsDiffer"
     TOPIC_NOT_FOUND = "TopicNotFound"
+    COPIER_NOT_RUNNING = "CopierNotRunning"
     # These only block a promotion.
     LAGGING = "Lagging"
     SOURCE_ACTIVE = "SourceActive"
     TRANSACTION_OPEN = "TransactionOpen"
     GROUPS_NOT_COPIED = "GroupsNotCopied"
+    ACLS_NOT_COPIED = "AclsNotCopied"
+    PROMOTION_NOT_APPLIED = "PromotionNotApplied"
     # After a promotion.
     SOURCE_STILL_WRITTEN = "SourceStillWritten"
 

@@ -1,0 +1,403 @@
+"""`strandline mirror`: copies topics from another cluster with the same offsets, and promotes them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import re
+import signal
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from strandline_broker import yaml_text
+from strandline_broker.cluster.model import API_VERSION
+from strandline_cli.client.connection import Command, Target, cluster_options, target_of
+from strandline_cli.commands.words import Commands
+from strandline_cli.mirror import report, rules
+from strandline_cli.mirror.copier import Copier
+from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.errors import RequestError
+from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
+from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
+from strandline_cli.mirror.state import Topic
+from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, TopicState, TopicStatus
+from strandline_cli.output import (
+    WIDE,
+    confirm,
+    output_option,
+    plural,
+    print_object,
+    print_table,
+    printable,
+    to_yaml,
+    warn,
+    yes_option,
+)
+from strandline_operator.validation.quantity import size as format_bytes
+
+T = TypeVar("T")
+logger = logging.getLogger("strandline_cli.mirror")
+_MAX_MANIFEST_BYTES: Final = 1 << 20
+_POLL_S: Final = 0.25
+_REPORT_S: Final = 2.0
+_PROGRESS_S: Final = 60.0
+_FORCE_TIMEOUT_S: Final = 120
+
+
+@dataclass(frozen=True)
+class _Arguments:
+    """The manifest and the two clusters."""
+
+    file: Path
+    source: Callable[[], Endpoint]
+    target: Callable[[], Endpoint]
+
+    def manifest(self) -> Any:
+        try:
+            with self.file.open("rb") as file:
+                data = file.read(_MAX_MANIFEST_BYTES + 1)
+            if len(data) > _MAX_MANIFEST_BYTES:
+                raise yaml_text.TextError("is larger than 1 MiB")
+            documents = yaml_text.load_documents(yaml_text.decode(data))
+        except (OSError, yaml_text.TextError) as error:
+            raise click.ClickException(f"{self.file}: {getattr(error, 'strerror', None) or error}") from None
+        mirrors = [entry for entry in documents if isinstance(entry, dict) and entry.get("kind") == "Mirror"]
+        if len(mirrors) != 1:
+            raise click.ClickException(
+                f"{self.file}: expected one manifest with `kind: Mirror`, found {len(mirrors)}"
+            )
+        return mirrors[0]
+
+    def spec(self) -> MirrorSpec:
+        try:
+            return MirrorSpec.from_manifest(self.manifest())
+        except SpecError as error:
+            raise click.ClickException(f"{self.file}: {error}") from None
+
+    def call(self, work: Callable[[Copier], Awaitable[T]]) -> T:
+        """Run a coroutine function with a new copier."""
+        spec = self.spec()
+
+        async def main() -> T:
+            with contextlib.closing(Copier(spec, self.source, self.target)) as copier:
+                return await work(copier)
+
+        try:
+            return asyncio.run(main())
+        except RequestError as error:
+            raise click.ClickException(error.problem().message) from None
+
+
+def _mirror_options(command: Command) -> Command:
+    """Add the options that name the manifest and the two clusters, and pass them as `arguments`."""
+
+    @click.option(
+        "-f", "--filename", type=click.Path(path_type=Path), required=True, help="The Mirror manifest."
+    )
+    @click.option(
+        "--source",
+        required=True,
+        metavar="FILE|HOST:PORT",
+        help="The cluster to copy from: a client's properties file with bootstrap.servers, or an address.",
+    )
+    @cluster_options
+    @functools.wraps(command)
+    def run(filename: Path, source: str, target: Target, **options: Any) -> Any:
+        context = click.get_current_context()
+        is_address = re.search(r":[0-9]+$", source) and not Path(source).exists()
+
+        def load_source() -> Endpoint:
+            return Endpoint(source) if is_address else Endpoint.from_file(Path(source))
+
+        load_source().validate()
+        # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
+        first = Endpoint.from_target(target)
+        first.validate()
+        arguments = _Arguments(
+            filename, load_source, lambda: Endpoint(first.servers, target_of(context).settings)
+        )
+        return command(arguments=arguments, **options)
+
+    return run
+
+
+@click.group(cls=Commands)
+def mirror() -> None:
+    """Copy topics from Kafka or Strandline with the same offsets.
+
+    --source names the cluster to copy from. The other connection options name the Strandline cluster to copy to.
+    """
+
+
+@mirror.command()
+@click.option(
+    "--topic-manifests", is_flag=True, help="Print only Topic manifests, for topics that Git manages."
+)
+@output_option
+@_mirror_options
+def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
+    """Show what a mirror would copy and skip, and which permissions it lacks. This changes nothing."""
+    found = arguments.call(make_plan)
+    if topic_manifests:
+        reference = arguments.manifest()["spec"].get("clusterRef")
+        click.echo("\n---\n".join(to_yaml(_topic_manifest(topic, reference)) for topic in found.topics))
+    elif not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
+        _print_plan(found, wide=output == WIDE)
+    if found.problems:
+        lines = [
+            f"  {problem.reason}: {printable(problem.message)}" for problem in dict.fromkeys(found.problems)
+        ]
+        raise click.ClickException("\n".join(["the mirror cannot copy everything:", *lines]))
+
+
+def _topic_manifest(topic: PlannedTopic, reference: object) -> dict[str, Any]:
+    from strandline_broker.cluster.model.names import topic_object_name
+
+    name = topic_object_name(topic.name)
+    spec = {"clusterRef": reference} if reference else {}
+    spec |= {"topicName": topic.name} if name != topic.name else {}
+    spec |= {"partitions": topic.partitions, "config": topic.settings}
+    return {"apiVersion": API_VERSION, "kind": "Topic", "metadata": {"name": name}, "spec": spec}
+
+
+def _print_plan(found: Plan, *, wide: bool) -> None:
+    if not found.topics:
+        return
+    print_table(
+        ("TOPIC", "PARTITIONS", "SIZE", "ACTION", "SKIPPED-SETTINGS"),
+        (
+            (
+                topic.name,
+                topic.partitions,
+                "unknown" if topic.size_bytes is None else format_bytes(topic.size_bytes),
+                "continue" if topic.exists else "create",
+                ",".join(topic.skipped) or None,
+            )
+            for topic in found.topics
+        ),
+    )
+    click.echo(printable(f"Groups: {', '.join(found.groups) or 'none'}"))
+    if found.acls or found.skipped_acls:
+        click.echo(
+            f"ACLs: {len(found.acls)} to copy, {found.skipped_acls} on the cluster or on other names to skip"
+        )
+    for rule in found.acls if wide else ():
+        click.echo(printable(f"  {rule}"))
+    if found.deleted_acls:
+        click.echo("ACLs to delete, unless a User declares them:")
+    for rule in found.deleted_acls:
+        click.echo(printable(f"  {rule}"))
+    if found.users:
+        click.echo(
+            printable(f"Users that need a password, a certificate or a token: {', '.join(found.users)}")
+        )
+
+
+@mirror.command()
+@_mirror_options
+def run(arguments: _Arguments) -> None:
+    """Copy until interrupted. Changes to the manifest and to the properties files take effect while it runs."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+
+    async def main(copier: Copier) -> None:
+        stopped = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(copier.run()), group.create_task(_supervise(copier, arguments))]
+            await stopped.wait()
+            for task in tasks:
+                task.cancel()
+
+    arguments.call(main)
+
+
+async def _supervise(copier: Copier, arguments: _Arguments) -> None:
+    """Apply changes of the manifest, and log new problems and the progress."""
+    known: set[tuple[str, str]] = set()
+    progress_at = 0.0
+    while True:
+        await asyncio.sleep(_REPORT_S)
+        status = copier.status()
+        problems = status.all_problems()
+        try:
+            copier.update(arguments.spec())
+        except click.ClickException as error:
+            problems.append(
+                Problem(Reason.TARGET_REJECTED, f"{error.message}; the previous manifest still applies")
+            )
+        # A message begins with its subject. The rest may change with every retry.
+        current = {(problem.reason.value, problem.message.partition(":")[0]): problem for problem in problems}
+        for key in sorted(current.keys() - known):
+            logger.warning("%s: %s", key[0], printable(current[key].message))
+        if copier.ready and (time.monotonic() >= progress_at or (known and not current)):
+            progress_at = time.monotonic() + _PROGRESS_S
+            lag = "unknown" if status.lag is None else status.lag
+            topics, size = plural(len(status.topics), "topic"), format_bytes(status.copied_bytes)
+            logger.info("%s, lag %s, %s copied, %s", topics, lag, size, plural(len(current), "problem"))
+        known = set(current)
+
+
+@mirror.command()
+@output_option
+@_mirror_options
+def status(output: str, arguments: _Arguments) -> None:
+    """Show the lag, the problems, and what blocks a promotion. -o wide lists every partition."""
+    found = arguments.call(_inspect)
+    if not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
+        click.echo(report.render(found, partitions=output == WIDE))
+
+
+async def _inspect(copier: Copier) -> MirrorStatus:
+    found = await copier.inspect()
+    if problem := copier.mirror.problem("target") or copier.mirror.problem("promotions"):
+        raise click.ClickException(problem.message)
+    return found
+
+
+@mirror.command()
+@click.argument("names", nargs=-1, metavar="[TOPIC|PREFIX]...")
+@click.option("--all", "everything", is_flag=True, help="Promote every topic of the mirror.")
+@click.option("--wait", is_flag=True, help="Wait until the topics are promoted.")
+@click.option("--timeout", type=click.IntRange(1), metavar="SECONDS", help="Stop waiting after this time.")
+@click.option("--force", is_flag=True, help="Promote now, and give up the records that are not copied.")
+@click.option("--cancel", is_flag=True, help="Withdraw a promotion that is still waiting.")
+@yes_option
+@_mirror_options
+def promote(
+    names: Sequence[str],
+    everything: bool,
+    wait: bool,
+    timeout: int | None,
+    force: bool,
+    cancel: bool,
+    yes: bool,
+    arguments: _Arguments,
+) -> None:
+    """Make mirrored topics writable, once the source has been idle for 10 s and everything is copied.
+
+    The topics of one prefix are promoted together. A promotion cannot be undone.
+    """
+    if bool(names) == everything or "" in names:
+        raise click.UsageError("name the topics or their prefix, or pass --all")
+    if cancel and (force or wait):
+        raise click.UsageError("--cancel cannot be combined with --force or --wait")
+    if force:
+        losses = arguments.call(lambda copier: _preview(copier, names))
+        click.echo(
+            "\n".join(["A forced promotion gives up:", *(f"  {printable(text)}" for text in losses)]),
+            err=True,
+        )
+        confirm("Promote?", yes=yes)
+    selected = arguments.call(lambda copier: _request(copier, names, force=force, cancel=cancel))
+    if cancel:
+        click.echo(f"promotion of {plural(len(selected), 'topic')} cancelled")
+    elif wait or force or timeout:
+        limit_s = timeout or (_FORCE_TIMEOUT_S if force else None)
+        for topic in arguments.call(lambda copier: _wait(copier, selected, limit_s)):
+            click.echo(printable(f"topic {topic.name} promoted"))
+            for text in topic.given_up:
+                click.echo(printable(f"  {text}"))
+    else:
+        click.echo(
+            f"promotion of {plural(len(selected), 'topic')} requested; follow it with: strandline mirror status"
+        )
+
+
+def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic, Selector]:
+    """Return the request for each named topic. A name that no topic has is a prefix."""
+    topics = copier.mirror.topics
+    found = {}
+    for name in names or [""]:
+        request = Selector(name, name not in topics, force)
+        matching = [topic for topic in topics.values() if request.matches(topic.name)]
+        if not matching:
+            raise click.ClickException(
+                f"the mirror has no topic {name}; list them with: strandline mirror status"
+            )
+        for topic in matching:
+            if topic.partitions:
+                found[topic] = request
+                continue
+            problems = [
+                trouble.problem for trouble in (topic.mismatch, *topic.troubles.values()) if trouble.problem
+            ]
+            message = (
+                problems[0].message
+                if problems
+                else f"{topic.name} is not copied yet; use: strandline mirror run"
+            )
+            if not force or topic.follows or matching == [topic]:
+                raise click.ClickException(message)
+            warn(f"{message}; it is left out")
+    return found
+
+
+async def _preview(copier: Copier, names: Sequence[str]) -> list[str]:
+    found = await _inspect(copier)
+    selected = {topic.name for topic in _select(copier, names, force=True) if not topic.promoted}
+    return [
+        text
+        for topic in found.topics
+        if topic.name in selected
+        for text in rules.losses(topic.name, topic.partitions)
+    ]
+
+
+async def _request(copier: Copier, names: Sequence[str], *, force: bool, cancel: bool) -> set[str]:
+    """Store or delete the requests, and return the names of the topics."""
+    await copier.discover()
+    if problem := copier.mirror.problem("target"):
+        raise click.ClickException(problem.message)
+    selected = _select(copier, names, force=force)
+    pending = {topic: request for topic, request in selected.items() if not topic.promoted}
+    if cancel:
+        for topic in selected:
+            if topic.promoted or any(entry.matches(topic.name) for entry in copier.mirror.spec.promote):
+                why = (
+                    "is already promoted" if topic.promoted else "is listed in spec.promote; remove it there"
+                )
+                raise click.ClickException(f"{topic.name} {why}")
+        await copier.promotions.cancel_requests(list(pending))
+    elif pending:
+        await copier.promotions.store_requests(pending)
+    return {topic.name for topic in selected}
+
+
+async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[TopicStatus]:
+    """Run a second copier for these topics until they are promoted, because the first may have been lost."""
+    copier.restrict(names)
+    started = time.monotonic()
+    shown: set[Reason] = set()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(copier.run())
+        while timeout_s is None or time.monotonic() < started + timeout_s:
+            await asyncio.sleep(_POLL_S)
+            found = copier.status()
+            topics = [topic for topic in found.topics if topic.name in names]
+            if (
+                copier.ready
+                and len(topics) == len(names)
+                and all(topic.state is TopicState.PROMOTED for topic in topics)
+            ):
+                task.cancel()
+                return topics
+            waiting = [*found.problems, *(blocker for topic in topics for blocker in topic.blockers)]
+            for problem in waiting if time.monotonic() > started + _REPORT_S else ():
+                if problem.reason not in shown:
+                    shown.add(problem.reason)
+                    click.echo(printable(f"waiting: {problem.message}"), err=True)
+        task.cancel()
+    raise click.ClickException(
+        f"not promoted within {timeout_s} s; the request still applies until you repeat the command with --cancel"
+    )

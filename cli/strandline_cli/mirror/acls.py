@@ -1,0 +1,176 @@
+"""Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any, Final
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.security.acl import (
+    ANY,
+    AclRule,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+    normal_host,
+)
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.state import Mirror, logger
+from strandline_cli.mirror.status import Problem, Reason
+
+AUTHORIZATION_DISABLED: Final = Problem(
+    Reason.AUTHORIZATION_DISABLED,
+    "the source has ACLs, but the target allows everything; set spec.authorization of the Cluster",
+)
+_EVERYTHING: Final = {
+    "resource_type_filter": ANY,
+    "resource_name_filter": None,
+    "pattern_type_filter": ANY,
+    "principal_filter": None,
+    "host_filter": None,
+    "operation": ANY,
+    "permission_type": ANY,
+}
+
+
+async def describe_acls(cluster: Cluster) -> set[AclRule] | None:
+    """Return all ACLs, or None if the cluster has no authorization. Raises RequestError."""
+    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _EVERYTHING)
+    if response.error_code == ErrorCode.SECURITY_DISABLED:
+        return None
+    check(cluster.side, response)
+    try:
+        return {
+            AclRule(
+                ResourceType(resource.resource_type),
+                resource.resource_name,
+                entry.principal,
+                Operation(entry.operation),
+                Permission(entry.permission_type),
+                PatternType(resource.pattern_type),
+                normal_host(entry.host),
+            )
+            for resource in response.resources
+            for entry in resource.acls
+        }
+    except ValueError as error:
+        raise RequestError(
+            cluster.side, f"an ACL is unreadable: {error}", ErrorCode.INVALID_REQUEST
+        ) from None
+
+
+class Acls:
+    """Copies ACLs, and remembers the results for the status."""
+
+    def __init__(self, mirror: Mirror, read_requests: Callable[[], Awaitable[None]]) -> None:
+        """`read_requests` reads the stored requests for promotions."""
+        self._mirror = mirror
+        self._read_requests = read_requests
+        self._of_users: set[AclRule] = set()
+        """Rules that the target does not delete, because a User declares them."""
+        self.count: int | None = None
+        """The number of the source's selected rules that the target has. None until a pass has succeeded."""
+
+    async def copy(self, *, write: bool = True) -> Problem | None:
+        """Compare the two clusters' rules, and change the target's. Raises RequestError."""
+        mirror, spec = self._mirror, self._mirror.spec
+        if not spec.acls:
+            self.count = None
+            return None
+        theirs = await describe_acls(mirror.source)
+        wanted = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, spec)}
+        ours = await describe_acls(mirror.target)
+        if ours is None and theirs:
+            return AUTHORIZATION_DISABLED
+        if ours is None or theirs is None:
+            self.count = 0
+            return None
+        # A user may fence the source as soon as a promotion is requested, so the requests are read after the rules.
+        await self._read_requests()
+        if any(
+            topic.target and not topic.partitions and not topic.mismatch.problem
+            for topic in mirror.topics.values()
+        ):
+            raise RequestError(Side.TARGET, "it is unknown which topics are promoted")
+        promoted = [*mirror.spec.promote] + [
+            Selector(topic.name)
+            for topic in mirror.topics.values()
+            if topic.promoted or mirror.request(topic)
+        ]
+        missing = {rule for rule in wanted - ours if not rules.is_frozen(rule, promoted)}
+        self._of_users &= ours
+        surplus = rules.surplus_rules(ours, wanted, spec, mirror.target.connections.user) - self._of_users
+        surplus = {rule for rule in surplus if not rules.is_frozen(rule, promoted)}
+        if write:
+            # This order never allows more than the old rules or the new rules do.
+            await self._create([rule for rule in missing if rule.permission is Permission.DENY])
+            await self._delete([rule for rule in surplus if rule.permission is Permission.ALLOW])
+            await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
+            await self._delete([rule for rule in surplus if rule.permission is Permission.DENY])
+            ours |= missing
+        self.count = len(wanted & ours)
+        return self._check_frozen(wanted - ours - missing)
+
+    def _check_frozen(self, missing: Collection[AclRule]) -> Problem | None:
+        """Return a problem if clients would lose access, because a promotion was requested before a rule was copied."""
+        allowed = sorted(rule for rule in missing if rule.permission is Permission.ALLOW)
+        if not allowed or all(topic.promoted for topic in self._mirror.topics.values()):
+            return None
+        return Problem(
+            Reason.ACLS_NOT_COPIED,
+            f"a promotion has ended the copying of ACLs, and the target lacks {len(allowed)}, such as: {allowed[0]}; "
+            "create them, or cancel the promotion until they are copied",
+        )
+
+    async def _create(self, created: list[AclRule]) -> None:
+        if not created:
+            return
+        creations = [
+            {
+                "resource_type": rule.resource_type,
+                "resource_name": rule.resource_name,
+                "resource_pattern_type": rule.pattern_type,
+                "principal": rule.principal,
+                "host": rule.host,
+                "operation": rule.operation,
+                "permission_type": rule.permission,
+            }
+            for rule in sorted(created)
+        ]
+        for result in (await self._send(ApiKey.CREATE_ACLS, {"creations": creations})).results:
+            check(Side.TARGET, result)
+        logger.info("created %d ACLs", len(created))
+
+    async def _delete(self, deleted: list[AclRule]) -> None:
+        if not deleted:
+            return
+        deleted.sort()
+        filters = [
+            {
+                "resource_type_filter": rule.resource_type,
+                "resource_name_filter": rule.resource_name,
+                "pattern_type_filter": rule.pattern_type,
+                "principal_filter": rule.principal,
+                "host_filter": rule.host,
+                "operation": rule.operation,
+                "permission_type": rule.permission,
+            }
+            for rule in deleted
+        ]
+        response = await self._send(ApiKey.DELETE_ACLS, {"filters": filters})
+        for rule, result in zip(deleted, response.filter_results, strict=False):
+            check(Side.TARGET, result)
+            for match in result.matching_acls:
+                if match.error_code == ErrorCode.POLICY_VIOLATION:
+                    self._of_users.add(rule)
+                else:
+                    check(Side.TARGET, match)
+                    logger.info("deleted the ACL %s, which the source does not have", rule)
+
+    async def _send(self, api: ApiKey, body: dict[str, Any]) -> Any:
+        return await self._mirror.target.send(api, body, None, calls.ADMIN_TIMEOUT_S)

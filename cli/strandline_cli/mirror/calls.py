@@ -1,0 +1,222 @@
+"""The Kafka requests that several parts of the copier send. All raise RequestError."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror.cluster import Cluster, Key, by_topic
+from strandline_cli.mirror.errors import RequestError, check, error_of
+from strandline_cli.mirror.rules import Setting
+
+T = TypeVar("T")
+EARLIEST: Final = -2
+LATEST: Final = -1
+ADMIN_TIMEOUT_MS: Final = 20_000
+ADMIN_TIMEOUT_S: Final = 30.0
+_FETCH_TIMEOUT_S: Final = 30.0
+_TOPICS_PER_REQUEST: Final = 200
+_CONCURRENT_REQUESTS: Final = 8
+_TOPIC_RESOURCE: Final = 2
+_SET_ON_TOPIC: Final = 1
+_SET: Final = 0
+
+
+class Committed(NamedTuple):
+    """A group's offset in a partition."""
+
+    offset: int
+    metadata: str = ""
+
+
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]]) -> None:
+    """Run `work` for all items, a few at a time. `work` must handle its own RequestErrors."""
+    remaining = iter(list(items))
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(_CONCURRENT_REQUESTS):
+            tasks.create_task(worker())
+
+
+def by_leader(cluster: Cluster, keys: Iterable[Key]) -> dict[int, list[Key]]:
+    """Group partitions by the id of their leader."""
+    found: dict[int, list[Key]] = {}
+    for key in keys:
+        found.setdefault(cluster.leader(key).broker, []).append(key)
+    return found
+
+
+def rows_of(topics: Iterable[Any]) -> dict[Key, Any]:
+    """Return the partitions of a response."""
+    return {(topic.name, row.partition_index): row for topic in topics for row in topic.partitions}
+
+
+async def list_offsets(
+    cluster: Cluster, keys: Iterable[Key], which: int, *, committed: bool = False
+) -> dict[Key, int | RequestError]:
+    """Return the `EARLIEST` or `LATEST` offset of each partition, or its error. This function does not raise."""
+    found: dict[Key, int | RequestError] = {}
+
+    async def request(entry: tuple[int, list[Key]]) -> None:
+        broker, led = entry
+        topics = by_topic(
+            (key, {"current_leader_epoch": cluster.leader(key).epoch, "timestamp": which}) for key in led
+        )
+        body = {"replica_id": -1, "isolation_level": int(committed), "topics": topics}
+        try:
+            rows = rows_of((await cluster.send(ApiKey.LIST_OFFSETS, body, broker)).topics)
+        except RequestError as error:
+            found.update(dict.fromkeys(led, error))
+            return
+        for key in led:
+            row = rows.get(key)
+            if row is not None and row.error_code:
+                found[key] = error_of(cluster.side, row)
+            elif row is None or row.offset < 0:
+                found[key] = RequestError(cluster.side, "the leader reports no offset")
+            else:
+                found[key] = row.offset
+
+    await asyncio.gather(*map(request, by_leader(cluster, keys).items()))
+    return found
+
+
+async def list_offset(cluster: Cluster, key: Key, which: int, *, committed: bool = False) -> int:
+    """Return the `EARLIEST` or `LATEST` offset of one partition."""
+    found = (await list_offsets(cluster, [key], which, committed=committed))[key]
+    if isinstance(found, RequestError):
+        raise found
+    return found
+
+
+class Position(NamedTuple):
+    """Where to fetch. The leader rejects the fetch unless it has this topic id and epoch."""
+
+    key: Key
+    topic_id: bytes
+    leader_epoch: int
+    offset: int
+
+
+async def fetch(
+    cluster: Cluster, broker: int, positions: Collection[Position], max_bytes: int, wait_ms: int
+) -> dict[Key, Any]:
+    """Fetch raw batches with `read_uncommitted`. Earlier positions are served first, with at least one batch."""
+    share = max(max_bytes // len(positions), max_bytes // 4)
+    names = {position.topic_id: position.key[0] for position in positions}
+    topics: dict[str, dict[str, Any]] = {}
+    for (name, index), topic_id, epoch, offset in positions:
+        topics.setdefault(name, {"topic": name, "topic_id": topic_id, "partitions": []})["partitions"].append(
+            {
+                "partition": index,
+                "current_leader_epoch": epoch,
+                "fetch_offset": offset,
+                "partition_max_bytes": max(share, 1),
+            }
+        )
+    body = {
+        "replica_id": -1,
+        "max_wait": wait_ms,
+        "min_bytes": 1,
+        "max_bytes": max_bytes,
+        "session_epoch": -1,
+        "topics": list(topics.values()),
+    }
+    response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S)
+    check(cluster.side, response)
+    found = {}
+    for topic in response.responses:
+        name = getattr(topic, "topic", None) or names.get(topic.topic_id and topic.topic_id.bytes, "")
+        found.update({(name, row.partition_index): row for row in topic.partitions})
+    return found
+
+
+async def describe_settings(
+    cluster: Cluster, names: Iterable[str]
+) -> dict[str, dict[str, Setting] | RequestError]:
+    """Return the effective settings of each topic, or its error."""
+    found: dict[str, dict[str, Setting] | RequestError] = {}
+    remaining = iter(names)
+    while part := list(itertools.islice(remaining, _TOPICS_PER_REQUEST)):
+        resources = [
+            {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
+            for name in part
+        ]
+        for result in (await cluster.send(ApiKey.DESCRIBE_CONFIGS, {"resources": resources})).results:
+            found[result.resource_name] = (
+                error_of(cluster.side, result)
+                if result.error_code
+                else {
+                    config.name: Setting(config.value, config.config_source == _SET_ON_TOPIC)
+                    for config in result.configs
+                    if config.value is not None
+                }
+            )
+    return found
+
+
+async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str]) -> None:
+    """Set some settings of a topic."""
+    configs = [{"name": key, "config_operation": _SET, "value": value} for key, value in settings.items()]
+    body = {"resources": [{"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": configs}]}
+    for result in (
+        await cluster.send(ApiKey.INCREMENTAL_ALTER_CONFIGS, body, None, ADMIN_TIMEOUT_S)
+    ).responses:
+        check(cluster.side, result)
+
+
+async def create_topic(
+    cluster: Cluster, name: str, partitions: int, settings: Mapping[str, str], *, validate_only: bool = False
+) -> None:
+    """Create a topic with the cluster's default replication factor."""
+    topic = {
+        "name": name,
+        "num_partitions": partitions,
+        "replication_factor": -1,
+        "configs": [{"name": key, "value": value} for key, value in settings.items()],
+    }
+    body = {"topics": [topic], "timeout": ADMIN_TIMEOUT_MS, "validate_only": validate_only}
+    for result in (await cluster.send(ApiKey.CREATE_TOPICS, body, None, ADMIN_TIMEOUT_S)).topics:
+        check(cluster.side, result)
+
+
+async def fetch_offsets(cluster: Cluster, group: str, *, stable: bool = False) -> dict[Key, Committed]:
+    """Return all committed offsets of a group. With `stable`, an open transaction's offsets are an error."""
+
+    def read(response: Any) -> dict[Key, Committed]:
+        if response.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+            return {}
+        rows = rows_of(response.topics)
+        for row in (response, *rows.values()):
+            check(cluster.side, row)
+        return {
+            key: Committed(row.committed_offset, row.metadata or "")
+            for key, row in rows.items()
+            if row.committed_offset >= 0
+        }
+
+    body = {"group_id": group, "topics": None, "require_stable": stable}
+    return await cluster.send_to_coordinator(group, ApiKey.OFFSET_FETCH, body, read)
+
+
+async def commit_offsets(cluster: Cluster, group: str, offsets: Mapping[Key, Committed]) -> None:
+    """Commit offsets for a group without members. They have no leader epoch, because the clusters' epochs differ."""
+
+    def read(response: Any) -> None:
+        for row in rows_of(response.topics).values():
+            check(cluster.side, row)
+
+    topics = by_topic(
+        (key, {"committed_offset": offset, "committed_leader_epoch": -1, "committed_metadata": metadata})
+        for key, (offset, metadata) in offsets.items()
+    )
+    body = {"group_id": group, "generation_id_or_member_epoch": -1, "member_id": "", "topics": topics}
+    await cluster.send_to_coordinator(group, ApiKey.OFFSET_COMMIT, body, read)

@@ -1,0 +1,104 @@
+"""What the copier stores about a partition, as the metadata of a committed offset in the target (docs/formats.md)."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, NamedTuple
+
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.status import Problem, Reason
+
+CUT_OVER_GROUP: Final = "cut-over"
+"""Has the offsets at which topics were promoted. A copy back to the source starts there."""
+PROMOTIONS_GROUP: Final = "cut-over.state"
+"""Has requests for promotions, and the last checkpoint of each promoted partition."""
+_SUFFIX: Final = ".mirror"
+_MAX_MESSAGE_CHARACTERS: Final = 400
+_MAX_NUMBER: Final = (1 << 63) - 1
+_MAX_TIME_MS: Final = 253_402_300_799_999
+
+
+def checkpoint_group(topic: str) -> str:
+    """Return the group that has a topic's checkpoints."""
+    return topic + _SUFFIX
+
+
+def is_copier_group(group: str) -> bool:
+    """Return whether a group may belong to a copier. A source that was itself mirrored has such groups."""
+    return group.endswith(_SUFFIX) or group in (CUT_OVER_GROUP, PROMOTIONS_GROUP)
+
+
+class Checkpoint(NamedTuple):
+    """The state of one partition. None means unknown. Times are the copier's wall clock."""
+
+    offset: int = 0
+    """The target had committed the records below this offset."""
+    epoch: int | None = None
+    """The newest source epoch that the copier may have appended. It is stored before that epoch's first batch."""
+    epoch_start: int | None = None
+    """The first offset of `epoch` that the copier saw."""
+    first_offset: int | None = None
+    """Records from this offset on must be copied. Until it is set, an empty target starts wherever the source does."""
+    complete_ms: int | None = None
+    """The target has every record that the source had at this time, or the first pass began at this time."""
+    source_end: int | None = None
+    """The last known end offset of the source."""
+    observed_ms: int | None = None
+    """When the source last reported `source_end`."""
+    changed_ms: int | None = None
+    """When the source first reported `source_end`."""
+    saved_ms: int | None = None
+    cut: int | None = None
+    """The end of a topic copy."""
+    problem: Problem | None = None
+    """Why the partition is stalled."""
+    request: Selector | None = None
+    """Only in `PROMOTIONS_GROUP`: the topic is promoted together with all others that have an equal request."""
+    final: bool = False
+    """Whether this checkpoint was written immediately before `mirror.promoted`. The remaining fields need it."""
+    forced: bool = False
+    groups_copied: bool = False
+    open_transaction: int | None = None
+
+
+_FLAGS: Final = ("final", "forced", "groups_copied")
+_NUMBERS: Final = tuple(
+    name for name in Checkpoint._fields if name not in (*_FLAGS, "offset", "problem", "request")
+)
+
+
+def encode(checkpoint: Checkpoint, topic_id: str) -> str:
+    """Return the metadata of the committed offset. `topic_id` is the id of the target topic."""
+    fields: dict[str, Any] = {
+        name: value
+        for name, value in checkpoint._asdict().items()
+        if value is not None and value is not False
+    }
+    del fields["offset"]
+    if checkpoint.problem is not None:
+        fields["problem"] = checkpoint.problem.reason, checkpoint.problem.message[:_MAX_MESSAGE_CHARACTERS]
+    return json.dumps({"topic_id": topic_id, **fields}, separators=(",", ":"))
+
+
+def decode(offset: int, metadata: str, topic_id: str) -> Checkpoint | None:
+    """Return a checkpoint, or None if another program wrote the offset or the topic was created again."""
+    try:
+        stored = json.loads(metadata)
+        if stored["topic_id"] != topic_id:
+            return None
+        fields: dict[str, Any] = {name: _number(name, stored[name]) for name in _NUMBERS if name in stored}
+        fields |= {name: stored.get(name) is True for name in _FLAGS}
+        if "problem" in stored and stored["problem"][0] in list(Reason):
+            fields["problem"] = Problem(Reason(stored["problem"][0]), str(stored["problem"][1]))
+        if "request" in stored:
+            text, is_prefix, force = stored["request"]
+            fields["request"] = Selector(str(text), is_prefix is True, force is True)
+    except (ValueError, TypeError, LookupError, OverflowError, RecursionError):
+        return None
+    return Checkpoint(offset, **fields)
+
+
+def _number(name: str, value: Any) -> int:
+    if not -1 <= int(value) <= (_MAX_TIME_MS if name.endswith("_ms") else _MAX_NUMBER):
+        raise ValueError(name)
+    return int(value)

@@ -1,0 +1,218 @@
+"""One cluster as the copier sees it: its metadata, and the routing of requests to leaders and coordinators."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import datetime
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire import append_mirrored, cold, schema
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror.connections import Connections
+from strandline_cli.mirror.endpoint import Address
+from strandline_cli.mirror.errors import RequestError, Side, check, error_of
+
+T = TypeVar("T")
+Key = tuple[str, int]
+"""A topic's name and a partition's index."""
+
+TIMEOUT_S: Final = 10.0
+_MAX_THROTTLE_S: Final = 30.0
+_MAX_ELEMENTS: Final = 5_000_000
+"""Most array elements in a response. The metadata of a partition has about seven."""
+_MAX_COORDINATORS: Final = 50_000
+_METADATA_ATTEMPTS: Final = 3
+_NO_ID: Final = bytes(16)
+# The source gets only these requests, so the copier cannot change it. Kafka 2.8 supports all but the share group request.
+_READS: Final = {
+    ApiKey.METADATA: range(9, 13),
+    ApiKey.FETCH: range(11, 14),
+    ApiKey.LIST_OFFSETS: range(4, 7),
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: range(3, 5),
+    ApiKey.FIND_COORDINATOR: range(1, 4),
+    ApiKey.LIST_GROUPS: range(1, 6),
+    ApiKey.DESCRIBE_GROUPS: range(3, 6),
+    ApiKey.OFFSET_FETCH: range(7, 8),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(1),
+    ApiKey.DESCRIBE_CONFIGS: range(1, 5),
+    ApiKey.DESCRIBE_ACLS: range(1, 4),
+    ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),
+    ApiKey.DESCRIBE_CLUSTER: range(1),
+    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: range(1),
+}
+_WRITES: Final = {
+    ApiKey.CREATE_TOPICS: range(7, 8),
+    ApiKey.CREATE_PARTITIONS: range(3, 4),
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: range(1, 2),
+    ApiKey.DELETE_RECORDS: range(2, 3),
+    ApiKey.OFFSET_COMMIT: range(8, 9),
+    ApiKey.OFFSET_DELETE: range(1),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: range(1),
+    ApiKey.CREATE_ACLS: range(3, 4),
+    ApiKey.DELETE_ACLS: range(3, 4),
+}
+
+
+class Leader(NamedTuple):
+    """A partition's leader. `broker` is -1 if there is none."""
+
+    broker: int
+    epoch: int
+
+
+class TopicInfo(NamedTuple):
+    """A topic's metadata. The id is zero if the cluster has no topic ids."""
+
+    id: bytes
+    leaders: Mapping[int, Leader]
+
+    @property
+    def id_text(self) -> str:
+        """The id as Kafka's tools print it."""
+        return base64.urlsafe_b64encode(self.id).decode().rstrip("=")
+
+
+class Cluster:
+    """Sends requests to one cluster. All coroutines raise RequestError, and none retries a rejected request."""
+
+    def __init__(self, side: Side, connections: Connections) -> None:
+        self.side = side
+        self.connections = connections
+        self.id: str | None = None
+        """The cluster id, or None until the first metadata has arrived."""
+        self.brokers: dict[int, Address] = {}
+        self.topics: dict[str, TopicInfo] = {}
+        """The selected topics, as of the last metadata."""
+        self.denied: dict[str, RequestError] = {}
+        """Topics that were requested by name and that the user may not describe."""
+        self.stale = asyncio.Event()
+        """Set when a response suggests that the metadata is out of date."""
+        self._versions = _READS | _WRITES if side is Side.TARGET else _READS
+        self._coordinators: dict[str, Address] = {}
+        self._turn = 0
+
+    async def refresh(self, names: Collection[str] | None, selected: Callable[[str], bool]) -> None:
+        """Read the metadata of these topics, or of all topics, and keep the selected ones."""
+        self.connections.expire()
+        topics = None if names is None else [{"name": name} for name in sorted(names)]
+        for attempts_left in reversed(range(_METADATA_ATTEMPTS)):
+            try:
+                response = await self.send(
+                    ApiKey.METADATA, {"topics": topics, "allow_auto_topic_creation": False}
+                )
+                break
+            except RequestError:
+                if not attempts_left:
+                    raise
+        if not response.brokers:
+            raise RequestError(self.side, "no broker is ready")
+        self.id = response.cluster_id or "unknown"
+        self.brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
+        found, self.denied = {}, {}
+        for topic in response.topics:
+            if topic.is_internal or not selected(topic.name):
+                continue
+            if topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                self.denied[topic.name] = error_of(self.side, topic)
+            elif topic.partitions:
+                leaders = {
+                    row.partition_index: Leader(row.leader_id, row.leader_epoch) for row in topic.partitions
+                }
+                found[topic.name] = TopicInfo(topic.topic_id.bytes if topic.topic_id else _NO_ID, leaders)
+        self.topics = found
+
+    def leader(self, key: Key) -> Leader:
+        """Return a partition's leader, as of the last metadata."""
+        topic = self.topics.get(key[0])
+        return (topic and topic.leaders.get(key[1])) or Leader(-1, -1)
+
+    async def send(
+        self, api: ApiKey, body: Mapping[str, Any], broker: int | None = None, timeout_s: float = TIMEOUT_S
+    ) -> Any:
+        """Send a request to a broker, or to any broker, and return the response."""
+        address = await self._any_address() if broker is None else self._address(broker)
+        return await self._send(address, api, body, timeout_s)
+
+    async def send_to_coordinator(
+        self, group: str, api: ApiKey, body: Mapping[str, Any], read: Callable[[Any], T]
+    ) -> T:
+        """Send a request to a group's coordinator, and return `read(response)`, which may raise RequestError."""
+        try:
+            if (address := self._coordinators.get(group)) is None:
+                found = await self.send(ApiKey.FIND_COORDINATOR, {"key": group, "key_type": 0})
+                check(self.side, found)
+                if len(self._coordinators) >= _MAX_COORDINATORS:
+                    self._coordinators.clear()
+                address = self._coordinators[group] = found.host, found.port
+            return read(await self._send(address, api, body, TIMEOUT_S))
+        except RequestError:
+            self._coordinators.pop(group, None)
+            raise
+
+    async def append(
+        self, broker: int, request: append_mirrored.AppendMirroredRequest
+    ) -> list[append_mirrored.MirroredResult]:
+        """Send AppendMirrored, and return a result for each append."""
+        assert self.side is Side.TARGET
+        async with self.connections.use(
+            self._address(broker), TIMEOUT_S + request.timeout_ms / 1000
+        ) as connection:
+            body = await connection.peer.request(
+                append_mirrored.APPEND_MIRRORED_KEY,
+                append_mirrored.VERSION,
+                append_mirrored.encode_request_body(request),
+            )
+            response = append_mirrored.decode_response_body(body)
+        if len(response.results) != len(request.appends):
+            raise RequestError(self.side, "the response to AppendMirrored is incomplete")
+        await _obey_throttle(response.throttle_time_ms / 1000)
+        return list(response.results)
+
+    async def _send(self, address: Address, api: ApiKey, body: Mapping[str, Any], timeout_s: float) -> Any:
+        async with self.connections.use(address, timeout_s) as connection:
+            offered = connection.versions.get(api, ())
+            version = max((version for version in self._versions[api] if version in offered), default=None)
+            if version is None:
+                message = f"the broker lacks {api.display_name} version {self._versions[api][0]}"
+                raise RequestError(self.side, message, ErrorCode.UNSUPPORTED_VERSION)
+            cursor = schema.Cursor(
+                await connection.peer.request(api, version, cold.encode_request_body(api, version, body)), 0
+            )
+            cursor.budget = _MAX_ELEMENTS
+            response = schema.read_message(schema.struct_of(api, version, is_request=False), cursor)
+        await _obey_throttle(getattr(response, "throttle_time", datetime.timedelta()).total_seconds())
+        return response
+
+    def _address(self, broker: int) -> Address:
+        if broker not in self.brokers:
+            self.stale.set()
+            raise RequestError(self.side, "the partition has no leader", ErrorCode.LEADER_NOT_AVAILABLE)
+        return self.brokers[broker]
+
+    async def _any_address(self) -> Address:
+        """Return the brokers in turn, so that one broker with stale metadata cannot mislead the copier for long."""
+        bootstrap = await self.connections.bootstrap()
+        self._turn += 1
+        for addresses in (list(self.brokers.values()), bootstrap):
+            if working := [address for address in addresses if not self.connections.failed_recently(address)]:
+                return working[self._turn % len(working)]
+        everything = [*bootstrap, *self.brokers.values()]
+        return everything[self._turn % len(everything)]
+
+
+async def _obey_throttle(throttle_s: float) -> None:
+    if throttle_s > 0:
+        await asyncio.sleep(min(throttle_s, _MAX_THROTTLE_S))
+
+
+def by_topic(
+    rows: Iterable[tuple[Key, dict[str, Any]]], name_field: str = "name", index_field: str = "partition_index"
+) -> list[dict[str, Any]]:
+    """Nest the rows of partitions under their topics, as requests do."""
+    topics: dict[str, list[dict[str, Any]]] = {}
+    for (name, index), row in rows:
+        topics.setdefault(name, []).append({index_field: index, **row})
+    return [{name_field: name, "partitions": partitions} for name, partitions in topics.items()]

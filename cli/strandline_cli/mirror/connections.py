@@ -1,0 +1,269 @@
+"""Authenticated connections to the brokers of one cluster, on the broker's network seam.
+
+librdkafka cannot return raw batches, and kafka-python can neither run on virtual time nor keep up with a backfill. The
+copier therefore uses the stream, TLS and SCRAM code of replication. This module maps all their exceptions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import random
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+import click
+
+from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.net.peers import PeerError, SocketPeerConnection
+from strandline_broker.net.tls import TlsScratch, TlsStream
+from strandline_broker.seams.clock import Clock
+from strandline_broker.seams.network import Network, Stream
+from strandline_broker.security.scram import ScramClient, ScramRejected, derive_client_keys
+from strandline_broker.security.users import ScramMechanism
+from strandline_broker.wire import cold, sasl
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin import python_settings
+from strandline_cli.mirror.endpoint import Address, Endpoint
+from strandline_cli.mirror.errors import RequestError, Side, check
+
+CLIENT_ID: Final = "strandline-mirror"
+_CONNECT_TIMEOUT_S: Final = 5.0
+_MAX_REQUEST_S: Final = 120.0
+_MAX_RESPONSE_BYTES: Final = 128 << 20
+_MAX_IDLE_PER_BROKER: Final = 8
+_MAX_IDLE_S: Final = 120.0
+_RECONNECT_BACKOFF_S: Final = 0.5
+_AVOID_FAILED_S: Final = 15.0
+_RELOAD_S: Final = 30.0
+"""New connections use settings, certificates and tokens that are at most this old."""
+_SESSION_SHARE: Final = 0.8
+"""A connection is replaced after this share of its SASL session's lifetime."""
+
+
+@dataclass
+class Connection:
+    """A connection that serves one request at a time."""
+
+    peer: SocketPeerConnection
+    versions: dict[int, range]
+    """The versions that the broker supports, by API key."""
+    expires_at: float = math.inf
+    used_at: float = 0.0
+
+
+@dataclass(frozen=True)
+class _Credentials:
+    bootstrap: list[Address]
+    options: dict[str, Any]
+    """The result of `python_settings.translate`."""
+    loaded_at: float
+
+
+class Connections:
+    """A pool of connections. All methods raise RequestError."""
+
+    def __init__(
+        self, side: Side, endpoint: Callable[[], Endpoint], network: Network, clock: Clock, rng: random.Random
+    ) -> None:
+        self._side = side
+        self._endpoint = endpoint
+        self._network = network
+        self._clock = clock
+        self._rng = rng
+        self._scratch: TlsScratch | None = None
+        self._credentials: _Credentials | None = None
+        self._idle: dict[Address, list[Connection]] = {}
+        self._failures: dict[Address, tuple[float, RequestError]] = {}
+        self.user: str | None = None
+        """The SASL user name, if the mechanism has one."""
+
+    async def bootstrap(self) -> list[Address]:
+        """Return the bootstrap addresses."""
+        return (await self._load()).bootstrap
+
+    def failed_recently(self, address: Address) -> bool:
+        """Return whether a request for any broker should prefer another address."""
+        return address in self._failures
+
+    @asynccontextmanager
+    async def use(self, address: Address, timeout_s: float) -> AsyncIterator[Connection]:
+        """Yield a connection for exclusive use. The block must end within `timeout_s`."""
+        failed_at, failure = self._failures.get(address, (-math.inf, None))
+        if failure is not None and self._clock.monotonic() < failed_at + _RECONNECT_BACKOFF_S:
+            raise RequestError(self._side, str(failure), failure.code)
+        connection = self._take(address)
+        try:
+            if connection is None:
+                credentials = await self._load()
+                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                    connection = await self._connect(address, credentials.options)
+            async with asyncio.timeout(timeout_s):
+                yield connection
+        except (OSError, PeerError, DecodeError, ScramRejected, UnicodeError) as error:
+            if connection is not None:
+                connection.peer.close()
+            failure = RequestError(self._side, _explain(address, error, is_connected=connection is not None))
+            self._failures[address] = self._clock.monotonic(), failure
+            raise failure from None
+        finally:
+            if connection is not None:
+                self._release(address, connection)
+
+    def expire(self) -> None:
+        """Close idle connections that are no longer used, and forget old failures."""
+        now = self._clock.monotonic()
+        self._failures = {
+            address: entry for address, entry in self._failures.items() if now < entry[0] + _AVOID_FAILED_S
+        }
+        for address, idle in list(self._idle.items()):
+            while idle and now > idle[0].used_at + _MAX_IDLE_S:
+                idle.pop(0).peer.close()
+            if not idle:
+                del self._idle[address]
+
+    def close(self) -> None:
+        """Close the idle connections. Cancelling a request closes its connection."""
+        for idle in self._idle.values():
+            for connection in idle:
+                connection.peer.close()
+        self._idle.clear()
+
+    def _take(self, address: Address) -> Connection | None:
+        idle = self._idle.get(address)
+        while idle:
+            connection = idle.pop()
+            if not connection.peer.closed and self._clock.monotonic() < connection.expires_at:
+                return connection
+            connection.peer.close()
+        return None
+
+    def _release(self, address: Address, connection: Connection) -> None:
+        idle = self._idle.setdefault(address, [])
+        if connection.peer.closed or len(idle) >= _MAX_IDLE_PER_BROKER:
+            connection.peer.close()
+        else:
+            connection.used_at = self._clock.monotonic()
+            idle.append(connection)
+
+    async def _load(self) -> _Credentials:
+        now = self._clock.monotonic()
+        if self._credentials is not None and now < self._credentials.loaded_at + _RELOAD_S:
+            return self._credentials
+        try:
+            endpoint = self._endpoint()
+            if any(name.startswith("sasl.oauthbearer.") for name in endpoint.settings):
+                options = await asyncio.to_thread(python_settings.translate, endpoint.settings)
+            else:
+                options = python_settings.translate(endpoint.settings)
+            self._credentials = _Credentials(endpoint.addresses(), options, now)
+        except click.ClickException as error:
+            raise RequestError(self._side, error.message) from None
+        self.user = options.get("sasl_plain_username")
+        return self._credentials
+
+    async def _connect(self, address: Address, options: dict[str, Any]) -> Connection:
+        stream = await self._network.connect(*address)
+        peer = None
+        try:
+            if "ssl_context" in options:
+                stream = await self._encrypt(stream, address[0], options["ssl_context"])
+            peer = SocketPeerConnection(
+                stream,
+                f"{address[0]}:{address[1]}",
+                client_id=CLIENT_ID,
+                request_timeout_s=_MAX_REQUEST_S,
+                max_response_bytes=_MAX_RESPONSE_BYTES,
+                buffer_bytes=_MAX_RESPONSE_BYTES,
+            )
+            body = await peer.request(ApiKey.API_VERSIONS, 0, b"")
+            response = cold.decode_response_body(ApiKey.API_VERSIONS, 0, body)
+            check(self._side, response)
+            connection = Connection(
+                peer, {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
+            )
+            if "sasl_mechanism" in options:
+                started = self._clock.monotonic()
+                if lifetime_ms := await self._authenticate(peer, options):
+                    connection.expires_at = started + _SESSION_SHARE * lifetime_ms / 1000
+        except BaseException as error:
+            (peer or stream).close()
+            # The password, the token or the CA may have been replaced.
+            self._credentials = None
+            if isinstance(error, RequestError):
+                self._failures[address] = self._clock.monotonic(), error
+            raise
+        return connection
+
+    async def _encrypt(self, raw: Stream, host: str, context: ssl.SSLContext) -> Stream:
+        loop = asyncio.get_running_loop()
+        self._scratch = self._scratch or TlsScratch()
+        stream = TlsStream(raw, context, self._scratch, loop, server_hostname=host)
+        done: asyncio.Future[OSError | None] = loop.create_future()
+        stream.handshake(lambda error: None if done.done() else done.set_result(error))
+        if (error := await done) is not None:
+            raise error
+        return stream
+
+    async def _authenticate(self, peer: SocketPeerConnection, options: dict[str, Any]) -> int:
+        """Log in, and return the session's lifetime in milliseconds, or 0 if it has no limit."""
+        mechanism = options["sasl_mechanism"]
+        body = sasl.encode_sasl_handshake_request(mechanism)
+        code, offered = sasl.decode_sasl_handshake_response(
+            await peer.request(ApiKey.SASL_HANDSHAKE, sasl.HANDSHAKE_VERSION, body)
+        )
+        if code:
+            message = (
+                f"sasl.mechanism is {mechanism}, but the listener offers {', '.join(offered) or 'no SASL'}"
+            )
+            raise RequestError(self._side, message, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
+        if mechanism == "OAUTHBEARER":
+            provider = options["sasl_oauth_token_provider"]
+            fields = {"auth": f"Bearer {provider.token()}", **provider.extensions()}
+            text = "".join(f"{name}={value}\x01" for name, value in fields.items())
+            response = await self._exchange(peer, f"n,,\x01{text}\x01".encode())
+            if response.token:
+                # The server describes a failure in a challenge, and fails the login after this reply (RFC 7628).
+                response = await self._exchange(peer, b"\x01")
+            return response.session_lifetime_ms
+        user, password = options["sasl_plain_username"], options["sasl_plain_password"]
+        if not user or not password or mechanism not in ("PLAIN", *ScramMechanism):
+            message = "set sasl.mechanism to PLAIN or SCRAM-SHA-256 or -512, with a user name and a password"
+            raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
+        if mechanism == "PLAIN":
+            return (await self._exchange(peer, f"\0{user}\0{password}".encode())).session_lifetime_ms
+        scram = ScramMechanism(mechanism)
+        login = ScramClient(scram, user, self._rng)
+        salt, iterations = login.challenged((await self._exchange(peer, login.first())).token)
+        response = await self._exchange(
+            peer, login.final(derive_client_keys(scram, password, salt, iterations))
+        )
+        login.verify(response.token)
+        return response.session_lifetime_ms
+
+    async def _exchange(self, peer: SocketPeerConnection, token: bytes) -> sasl.AuthenticateResponse:
+        body = sasl.encode_sasl_authenticate_request(token)
+        response = sasl.decode_sasl_authenticate_response(
+            await peer.request(ApiKey.SASL_AUTHENTICATE, sasl.AUTHENTICATE_VERSION, body)
+        )
+        if response.error_code:
+            message = response.error_message or "authentication failed"
+            raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
+        return response
+
+
+def _explain(address: Address, error: Exception, *, is_connected: bool) -> str:
+    name = f"{address[0]}:{address[1]}"
+    if isinstance(error, PeerError):
+        return str(error) if is_connected else f"{error}; check security.protocol"
+    if isinstance(error, TimeoutError):
+        return f"{name}: no response in time"
+    if isinstance(error, ssl.SSLError):
+        return f"{name}: TLS failed: {error}; check security.protocol and ssl.*"
+    if isinstance(error, OSError) and (error.errno or 0) > 0:
+        return f"{name}: {os.strerror(error.errno or 0)}"
+    return f"{name}: {error}"

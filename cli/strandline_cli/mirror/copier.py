@@ -1,0 +1,220 @@
+"""The copier of one mirror. It runs each step in its own loop, so that a lost cluster stops only the steps that need it.
+
+The copier keeps no state of its own, and several may run at once. It never changes the source.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
+from typing import Final
+
+from strandline_broker.seams.clock import Clock, SystemClock
+from strandline_broker.seams.local_network import LocalNetwork
+from strandline_broker.seams.network import Network
+from strandline_cli.mirror import calls, offsets, progress
+from strandline_cli.mirror.acls import Acls
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.connections import Connections
+from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.errors import RequestError, Side
+from strandline_cli.mirror.groups import Groups
+from strandline_cli.mirror.promotion import Promotions
+from strandline_cli.mirror.records import Records
+from strandline_cli.mirror.resume import resume
+from strandline_cli.mirror.spec import MirrorSpec
+from strandline_cli.mirror.state import UNAVAILABLE, Mirror
+from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, format_time
+from strandline_cli.mirror.topics import Topics
+
+Step = Callable[[], Awaitable[Problem | None]]
+_SURVEY_S: Final = 5.0
+_MIN_SURVEY_GAP_S: Final = 0.25
+_TICK_S: Final = 0.5
+_RETRY_S: Final = 1.0
+_OFFSETS_S: Final = 2.0
+_GROUPS_S: Final = 5.0
+_ACLS_S: Final = 5.0
+_NOT_RUNNING_MS: Final = 120_000
+_SUBJECTS: Final = {"acls": "ACLs", "log start": "deleting records", "promotions": "group cut-over.state"}
+
+
+class Copier:
+    """Copies what a spec selects. Call `run`, or `inspect` followed by `close`."""
+
+    def __init__(
+        self,
+        spec: MirrorSpec,
+        source: Callable[[], Endpoint],
+        target: Callable[[], Endpoint],
+        *,
+        network: Network | None = None,
+        clock: Clock | None = None,
+        rng: random.Random | None = None,
+    ) -> None:
+        """`source` and `target` are called again regularly to reload credentials. They may raise ClickException."""
+        clock = clock or SystemClock()
+        seams = network or LocalNetwork(), clock, rng or random.SystemRandom()
+        self.mirror = Mirror(
+            spec,
+            Cluster(Side.SOURCE, Connections(Side.SOURCE, source, *seams)),
+            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams)),
+            clock,
+        )
+        self.topics = Topics(self.mirror)
+        self.groups = Groups(self.mirror)
+        self.promotions = Promotions(self.mirror, self.topics, self.groups)
+        self._acls = Acls(self.mirror, self.promotions.read_requests)
+
+    @property
+    def ready(self) -> bool:
+        """Whether the copier has tried both clusters. Until then, the status lacks what earlier copiers have done."""
+        return {"source", "target"} <= self.mirror.attempted and (
+            "promotions" in self.mirror.attempted or self.mirror.problem("target") is not None
+        )
+
+    def update(self, spec: MirrorSpec) -> None:
+        """Continue with a changed spec."""
+        if spec != self.mirror.spec:
+            if spec.acls != self.mirror.spec.acls:
+                self.mirror.attempted.discard("acls")
+            self.mirror.spec = spec
+            for side in Side:
+                self.topics.rediscover(side)
+
+    def restrict(self, names: Collection[str]) -> None:
+        """Copy the records of these topics only. ACLs still follow the whole spec."""
+        self.mirror.only = names
+
+    async def run(self) -> None:
+        """Copy until cancelled. Failures of either cluster appear in the status, and are retried."""
+        mirror = self.mirror
+        records = Records(
+            mirror, lambda: progress.is_paused(mirror), lambda: self.topics.rediscover(Side.TARGET)
+        )
+        steps: list[tuple[str, Step, float]] = [
+            ("topics", self._maintain_topics, _TICK_S),
+            ("promotions", self.promotions.advance, _TICK_S),
+            ("source ends", self._watch_source, _OFFSETS_S),
+            ("target ends", lambda: offsets.watch_target(mirror), _SURVEY_S),
+            ("log start", lambda: offsets.follow_log_start(mirror, mirror.following()), _SURVEY_S),
+            ("checkpoints", lambda: offsets.save_checkpoints(mirror), _OFFSETS_S),
+            ("groups", lambda: self.groups.copy(mirror.following()), _GROUPS_S),
+            ("acls", self._acls.copy, _ACLS_S),
+        ]
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._survey(mirror.source))
+                tasks.create_task(self._survey(mirror.target))
+                # Every other step needs the target's topics.
+                while "target" not in mirror.attempted or mirror.problem("target"):  # noqa: ASYNC110
+                    await asyncio.sleep(_MIN_SURVEY_GAP_S / 5)
+                tasks.create_task(records.run())
+                for step in steps:
+                    tasks.create_task(self._repeat(*step))
+        finally:
+            self.close()
+
+    async def inspect(self) -> MirrorStatus:
+        """Read both clusters once, change nothing, and return the status."""
+        mirror = self.mirror
+        await self.discover()
+        problems = []
+        if mirror.problem("target") is None:
+            await self._attempt("promotions", self.promotions.read_requests)
+            partitions = [partition for topic in mirror.following() for partition in topic.existing]
+            await calls.for_each(partitions, lambda partition: resume(mirror, partition))
+            if mirror.problem("source") is None:
+                await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
+                await self._attempt("acls", lambda: self._acls.copy(write=False))
+                await self._watch_source()
+            for partition in partitions:
+                # One reading cannot show that the source is idle, so the running copier's observation counts.
+                idle_ms = (partition.state.observed_ms or 0) - (partition.state.changed_ms or math.inf)
+                partition.changed_at = partition.confirmed_at - idle_ms / 1000
+            saved_ms = max((entry.saved.saved_ms or 0 for entry in partitions if entry.saved), default=0)
+            if saved_ms and mirror.clock.now_ms() - saved_ms > _NOT_RUNNING_MS:
+                message = f"no copier has saved a checkpoint since {format_time(saved_ms)}; start one"
+                problems.append(Problem(Reason.COPIER_NOT_RUNNING, message))
+        status = self._status(math.inf)
+        return replace(status, problems=(*status.problems, *problems))
+
+    async def discover(self) -> None:
+        """Find the topics of both clusters, and load their checkpoints."""
+        clusters = self.mirror.source, self.mirror.target
+        await asyncio.gather(*map(self._survey_once, clusters))
+        await self.topics.load()
+
+    def close(self) -> None:
+        """Close the connections."""
+        self.mirror.source.connections.close()
+        self.mirror.target.connections.close()
+
+    def status(self) -> MirrorStatus:
+        """Return the current status, without a request."""
+        return self._status(self.mirror.clock.monotonic())
+
+    def _status(self, now: float) -> MirrorStatus:
+        mirror = self.mirror
+        problems: list[Problem] = []
+        # An unavailable cluster fails every step, and is reported once.
+        for step in sorted(mirror.troubles, key=lambda step: step not in ("source", "target")):
+            problem = mirror.troubles[step].lasting(now)
+            if problem and not any(problem.reason == other.reason in UNAVAILABLE for other in problems):
+                problems.append(problem)
+        topics = tuple(progress.topic_status(mirror, topic, now) for topic in mirror.topics.values())
+        if not topics and mirror.source.id is not None and mirror.target.id is not None and not problems:
+            message = "the source has no selected topic that the copier may describe; check spec.topics and the ACLs"
+            problems.append(Problem(Reason.TOPIC_NOT_FOUND, message))
+        return MirrorStatus(
+            mirror.clock.now_ms(),
+            topics,
+            tuple(problems),
+            len(self.groups.copied),
+            tuple(sorted(self.groups.ahead)),
+            self._acls.count,
+            mirror.copied_bytes,
+        )
+
+    async def _attempt(self, name: str, step: Step) -> None:
+        try:
+            self.mirror.note(name, await step())
+        except RequestError as error:
+            if not (name == "acls" and progress.is_paused(self.mirror)):
+                self.mirror.note(name, error.problem(_SUBJECTS.get(name, "")))
+
+    async def _repeat(self, name: str, step: Step, interval_s: float) -> None:
+        while True:
+            await self._attempt(name, step)
+            problem = self.mirror.problem(name)
+            await asyncio.sleep(
+                min(interval_s, _RETRY_S) if problem and problem.reason in UNAVAILABLE else interval_s
+            )
+
+    async def _survey_once(self, cluster: Cluster) -> None:
+        await self._attempt(cluster.side.value, lambda: self.topics.survey(cluster))
+
+    async def _survey(self, cluster: Cluster) -> None:
+        while True:
+            cluster.stale.clear()
+            await self._survey_once(cluster)
+            has_failed = self.mirror.problem(cluster.side.value) is not None
+            await asyncio.sleep(_RETRY_S if has_failed else _MIN_SURVEY_GAP_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0 if has_failed else _SURVEY_S):
+                    await cluster.stale.wait()
+
+    async def _maintain_topics(self) -> None:
+        await self.topics.load()
+        # A topic is created after its ACLs, so that it is never open to all clients.
+        has_acls = self._acls.count is not None and not progress.is_paused(self.mirror)
+        await self.topics.maintain(may_create=has_acls or not self.mirror.spec.acls)
+
+    async def _watch_source(self) -> None:
+        # The other steps report failures. After a promotion, the source may be gone.
+        if await offsets.watch_source(self.mirror, self.mirror.handled()):
+            self.mirror.source.stale.set()

@@ -1,0 +1,176 @@
+"""Copies the offsets of the selected groups in the following topics, only forwards and only up to the copied records."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.calls import Committed
+from strandline_cli.mirror.checkpoint import is_copier_group
+from strandline_cli.mirror.cluster import Cluster, Key, by_topic
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.spec import Selector, selects
+from strandline_cli.mirror.state import Mirror, Partition, Topic
+from strandline_cli.mirror.status import Problem, Reason
+
+_RECOMMIT_S: Final = 3600.0
+"""Unchanged offsets are committed again, because they would expire in a standby."""
+_HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.NON_EMPTY_GROUP)
+
+
+class Groups:
+    """Copies group offsets, and remembers the results for the status."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        self._committed_at: dict[str, float] = {}
+        # A periodic pass must not commit after the last pass of a promotion.
+        self._passing = asyncio.Lock()
+        self.copied: set[str] = set()
+        """The groups that have offsets in mirrored topics."""
+        self.ahead: set[str] = set()
+
+    async def copy(
+        self, topics: Iterable[Topic], *, final: bool = False, write: bool = True
+    ) -> Problem | None:
+        """Copy the offsets in these topics, and return the first problem. `final` waits for open transactions."""
+        async with self._passing:
+            partitions = {
+                partition.source_key: partition
+                for topic in topics
+                if topic.source is not None and topic.is_following
+                for partition in topic.existing
+                # After a truncation, the source's offsets refer to other records.
+                if not (partition.state.problem and partition.state.problem.reason in rules.CHANGED_HISTORY)
+            }
+            if not partitions:
+                return None
+            groups, problems = await self.list_groups()
+            if not problems:
+                self.copied &= groups.keys()
+                self.ahead &= groups.keys()
+                self._committed_at = {name: at for name, at in self._committed_at.items() if name in groups}
+
+            async def copy_group(name: str) -> None:
+                try:
+                    await self._copy(name, partitions, is_share=groups[name], final=final, write=write)
+                except RequestError as error:
+                    message = f"group {name} has members in the target and is behind the source; stop them"
+                    has_members = error.code in _HAS_MEMBERS
+                    problems.append(
+                        Problem(Reason.GROUPS_NOT_COPIED, message)
+                        if has_members
+                        else error.problem(f"group {name}")
+                    )
+
+            await calls.for_each(sorted(groups), copy_group)
+            return min(problems, default=None)
+
+    async def list_groups(self) -> tuple[dict[str, bool], list[Problem]]:
+        """Return whether each selected group of the source is a share group, and the problems of the listing."""
+        spec, source = self._mirror.spec, self._mirror.source
+        selectors = tuple(map(Selector, spec.copy.groups)) if spec.copy else spec.groups
+        found: dict[str, bool] = {}
+        problems: list[Problem] = []
+
+        async def list_broker(broker: int) -> None:
+            try:
+                response = await source.send(ApiKey.LIST_GROUPS, {}, broker)
+                check(Side.SOURCE, response)
+            except RequestError as error:
+                problems.append(error.problem("groups"))
+                return
+            for group in response.groups:
+                if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
+                    found[group.group_id] = "share" in (
+                        group.protocol_type,
+                        getattr(group, "group_type", "").lower(),
+                    )
+
+        if selectors:
+            await calls.for_each(source.brokers, list_broker)
+        if not problems:
+            # The listing hides groups that the copier may not describe. A request by name reports the denial.
+            names = [
+                entry.text for entry in selectors if not entry.is_prefix and not is_copier_group(entry.text)
+            ]
+            found = dict.fromkeys(names, False) | found
+        return found, problems
+
+    async def _copy(
+        self, name: str, partitions: Mapping[Key, Partition], *, is_share: bool, final: bool, write: bool
+    ) -> None:
+        mirror = self._mirror
+        target_name = mirror.spec.copy.groups[name] if mirror.spec.copy else name
+        theirs = await (
+            _share_offsets(mirror.source, name)
+            if is_share
+            else calls.fetch_offsets(mirror.source, name, stable=final)
+        )
+        theirs = {key: committed for key, committed in theirs.items() if key in partitions}
+        if not theirs:
+            return
+        ours = await (_share_offsets if is_share else calls.fetch_offsets)(mirror.target, target_name)
+        now = mirror.clock.monotonic()
+        is_old = not is_share and now >= self._committed_at.get(name, -math.inf) + _RECOMMIT_S
+        moved, unchanged, is_ahead = {}, {}, False
+        for key, committed in theirs.items():
+            partition = partitions[key]
+            current = ours.get(partition.key, Committed(-1))
+            is_ahead |= current.offset > committed.offset
+            if partition.copied is None or partition.topic.promoted:
+                continue
+            if (offset := min(committed.offset, partition.copied)) > current.offset:
+                moved[partition.key] = committed._replace(offset=offset)
+            elif is_old and offset == current.offset:
+                unchanged[partition.key] = current
+        self.copied.add(name)
+        (self.ahead.add if is_ahead else self.ahead.discard)(name)
+        if not write or not (moved or unchanged):
+            return
+        try:
+            await (_alter_share_offsets if is_share else calls.commit_offsets)(
+                mirror.target, target_name, moved | unchanged
+            )
+        except RequestError as error:
+            # The offsets of a group with members do not expire.
+            if moved or error.code not in _HAS_MEMBERS:
+                raise
+        if is_old:
+            self._committed_at[name] = now
+
+
+async def _share_offsets(cluster: Cluster, group: str) -> dict[Key, Committed]:
+    def read(response: Any) -> dict[Key, Committed]:
+        found = {}
+        for described in response.groups:
+            if described.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+                continue
+            check(cluster.side, described)
+            for topic in described.topics:
+                for row in topic.partitions:
+                    check(cluster.side, row)
+                    if row.start_offset >= 0:
+                        found[topic.topic_name, row.partition_index] = Committed(row.start_offset)
+        return found
+
+    body = {"groups": [{"group_id": group, "topics": None}]}
+    return await cluster.send_to_coordinator(group, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, read)
+
+
+async def _alter_share_offsets(cluster: Cluster, group: str, offsets: Mapping[Key, Committed]) -> None:
+    """Set start offsets. OffsetCommit would create a classic group, which takes the share group's id."""
+
+    def read(response: Any) -> None:
+        for row in (response, *(row for topic in response.responses for row in topic.partitions)):
+            check(cluster.side, row)
+
+    topics = by_topic(((key, {"start_offset": entry.offset}) for key, entry in offsets.items()), "topic_name")
+    await cluster.send_to_coordinator(
+        group, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": group, "topics": topics}, read
+    )

@@ -1,0 +1,103 @@
+"""Periodic work on the offsets of all partitions: watching both ends, following the log start, saving checkpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls
+from strandline_cli.mirror.checkpoint import checkpoint_group
+from strandline_cli.mirror.cluster import by_topic
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.state import Mirror, Partition, Topic
+
+_IDLE_SAVE_MS: Final = 60_000
+
+
+async def watch_source(mirror: Mirror, topics: Iterable[Topic]) -> list[RequestError]:
+    """Read the source's end offsets, including those of stalled and promoted topics. Return the failures."""
+    partitions = [partition for topic in topics if topic.source for partition in topic.partitions]
+    sent_at = mirror.clock.monotonic()
+    ends = await calls.list_offsets(
+        mirror.source, [partition.source_key for partition in partitions], calls.LATEST
+    )
+    for partition in partitions:
+        if isinstance(end := ends[partition.source_key], int) and partition.topic.source:
+            partition.observe_source(end, sent_at, mirror.clock)
+    return [end for end in ends.values() if isinstance(end, RequestError)]
+
+
+async def watch_target(mirror: Mirror) -> None:
+    """Notice when the target's log changes without this copier, which no append reveals while the source is idle."""
+    before = {
+        partition: partition.copied
+        for topic in mirror.following()
+        for partition in topic.existing
+        if partition.copied is not None and not partition.appending
+    }
+    ends = await calls.list_offsets(mirror.target, [partition.key for partition in before], calls.LATEST)
+    for partition, copied in before.items():
+        end = ends[partition.key]
+        if isinstance(end, int) and end != copied == partition.copied and not partition.busy:
+            partition.verified_epoch = partition.copied = None
+            mirror.work.set()
+
+
+async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
+    """Delete the records that the source has deleted. Raises RequestError."""
+    starts = {
+        partition.key: start
+        for topic in topics
+        if "delete" in topic.settings.get("cleanup.policy", "")
+        for partition in topic.existing
+        if (start := _wanted_start(partition)) > partition.target_start
+    }
+    partitions = {partition.key: partition for topic in mirror.following() for partition in topic.existing}
+    failures = []
+    for broker, keys in calls.by_leader(mirror.target, starts).items():
+        body = {"topics": by_topic((key, {"offset": starts[key]}) for key in keys), "timeout": 5000}
+        try:
+            rows = calls.rows_of((await mirror.target.send(ApiKey.DELETE_RECORDS, body, broker)).topics)
+            for key, row in rows.items():
+                if not row.error_code and key in partitions:
+                    partitions[key].target_start = row.low_watermark
+            for row in rows.values():
+                check(Side.TARGET, row)
+        except RequestError as error:
+            failures.append(error)
+    if failures:
+        raise failures[0]
+
+
+def _wanted_start(partition: Partition) -> int:
+    if partition.state.cut is not None:
+        # A topic copy keeps what the source deletes later.
+        return min(partition.state.first_offset or 0, partition.copied or 0)
+    if partition.verified_epoch is None or partition.topic.source is None:
+        return 0
+    return min(partition.source_start, partition.copied or 0)
+
+
+async def save_checkpoints(mirror: Mirror) -> None:
+    """Commit the checkpoints that have changed. The others are committed every minute, so they never expire."""
+    now_ms = mirror.clock.now_ms()
+
+    def is_due(partition: Partition) -> bool:
+        saved, state = partition.saved, partition.state
+        if saved is None or not 0 <= now_ms - (saved.saved_ms or 0) < _IDLE_SAVE_MS:
+            return True
+        fields = ("offset", "source_end", "first_offset", "epoch", "problem")
+        has_lost_source = partition.trouble.problem is not None and saved.observed_ms != state.observed_ms
+        return has_lost_source or any(getattr(saved, name) != getattr(state, name) for name in fields)
+
+    async def save(topic: Topic) -> None:
+        problem = None
+        try:
+            await mirror.save(topic)
+        except RequestError as error:
+            problem = error.problem(f"group {checkpoint_group(topic.name)}")
+        topic.note("save", problem, mirror.clock.monotonic())
+
+    due = [topic for topic in mirror.handled() if not topic.frozen and any(map(is_due, topic.existing))]
+    await calls.for_each(due, save)

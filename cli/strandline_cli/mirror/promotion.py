@@ -1,0 +1,254 @@
+"""Promotes topics. All topics of one request wait for each other, because a transaction or an application may span them.
+
+The last steps are: stop appending, copy the group offsets, read both ends again, store the final checkpoints, commit the
+offsets of `cut-over`, and set `mirror.promoted`. Only the last step has an effect on clients, so a copier that is killed
+earlier starts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from strandline_broker.cluster.mirroring import MIRROR_PROMOTED
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, QUERY, AppendMirroredRequest
+from strandline_cli.mirror import calls, offsets, progress
+from strandline_cli.mirror.checkpoint import CUT_OVER_GROUP, PROMOTIONS_GROUP, Checkpoint
+from strandline_cli.mirror.cluster import by_topic
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.groups import Groups
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
+from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.mirror.topics import Topics
+
+_RETRY_S: Final = 1.0
+_RETRY_REJECTED_S: Final = 10.0
+_FORCED_SOURCE_TIMEOUT_S: Final = 5.0
+"""How long a forced promotion tries to get newer offsets from the source."""
+_RECOMMIT_MS: Final = 3_600_000
+_POLL_S: Final = 0.02
+
+
+class Promotions:
+    """Reads, stores and carries out requests for promotions."""
+
+    def __init__(self, mirror: Mirror, topics: Topics, groups: Groups) -> None:
+        self._mirror = mirror
+        self._topics = topics
+        self._groups = groups
+        self._retry_at: dict[Selector, float] = {}
+        self._reading = asyncio.Lock()
+
+    async def read_requests(self) -> None:
+        """Read the stored requests and final checkpoints. Raises RequestError."""
+        mirror = self._mirror
+        if mirror.spec.copy is not None:
+            return
+        async with self._reading:
+            await self._topics.load()
+            stored = await calls.fetch_offsets(mirror.target, PROMOTIONS_GROUP)
+            for topic in mirror.topics.values():
+                for partition in topic.partitions:
+                    record = read_checkpoint(stored, topic, partition.index)
+                    if (
+                        record != partition.record
+                        and record is not None
+                        and record.final
+                        and not topic.promoted
+                    ):
+                        # Another copier is promoting the topic.
+                        self._topics.rediscover(Side.TARGET)
+                    partition.record = record
+
+    async def store_requests(self, requests: Mapping[Topic, Selector]) -> None:
+        """Store requests for any copier of these topics. Raises RequestError."""
+        entries = {topic.partitions[0]: Checkpoint(request=request) for topic, request in requests.items()}
+        await self._mirror.store(PROMOTIONS_GROUP, entries)
+
+    async def cancel_requests(self, topics: Sequence[Topic]) -> None:
+        """Delete stored requests. Raises RequestError."""
+
+        def read(response: Any) -> None:
+            for row in (response, *calls.rows_of(response.topics).values()):
+                check(Side.TARGET, row)
+
+        rows = by_topic((partition.key, {}) for topic in topics for partition in topic.existing)
+        body = {"group_id": PROMOTIONS_GROUP, "topics": rows}
+        await self._mirror.target.send_to_coordinator(PROMOTIONS_GROUP, ApiKey.OFFSET_DELETE, body, read)
+
+    async def advance(self) -> None:
+        """Promote the topics that are requested and ready. Raises RequestError."""
+        mirror = self._mirror
+        await self.read_requests()
+        units: dict[Selector, list[Topic]] = {}
+        for topic in mirror.topics.values():
+            request = None if topic.promoted else mirror.request(topic)
+            if request is None:
+                topic.troubles.pop("promote", None)
+            elif topic.partitions or topic.follows or not request.force:
+                units.setdefault(request, []).append(topic)
+        self._retry_at = {request: at for request, at in self._retry_at.items() if request in units}
+        for request, topics in units.items():
+            if mirror.clock.monotonic() >= self._retry_at.get(request, -math.inf) and self._is_ready(
+                request, topics
+            ):
+                await self._attempt(request, topics)
+        await self._keep_records()
+
+    def _is_ready(self, request: Selector, topics: list[Topic]) -> bool:
+        mirror = self._mirror
+        if request.force:
+            return "source" in mirror.attempted and all(topic.is_following for topic in topics)
+        return "acls" in mirror.attempted and not any(progress.blockers(mirror, topic) for topic in topics)
+
+    async def _attempt(self, request: Selector, topics: list[Topic]) -> None:
+        mirror = self._mirror
+        try:
+            problem = await self._promote(request, topics)
+        except RequestError as error:
+            problem = error.problem("promotion")
+            self._topics.rediscover(Side.TARGET)
+        finally:
+            for topic in topics:
+                topic.frozen = False
+        is_rejected = problem is not None and problem.reason in (
+            Reason.TARGET_REJECTED,
+            Reason.PROMOTION_NOT_APPLIED,
+        )
+        self._retry_at[request] = mirror.clock.monotonic() + (_RETRY_REJECTED_S if is_rejected else _RETRY_S)
+        for topic in topics:
+            topic.note("promote", problem, mirror.clock.monotonic())
+
+    async def _promote(self, request: Selector, topics: list[Topic]) -> Problem | None:
+        mirror = self._mirror
+        if request.force:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
+                    await offsets.watch_source(mirror, topics)
+        for topic in topics:
+            topic.frozen = True
+        partitions = [partition for topic in topics for partition in topic.existing]
+        while any(partition.appending for partition in partitions):  # noqa: ASYNC110 - every append has a timeout
+            await asyncio.sleep(_POLL_S)
+        if not await self._read_target(partitions) and not request.force:
+            return Problem(Reason.LAGGING, "the target has changed during the promotion")
+        groups_copied = False
+        if request.force:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
+                    has_source = all(topic.source for topic in topics)
+                    groups_copied = await self._groups.copy(topics) is None and has_source
+        elif problem := await self._finish_guarded(request, topics):
+            return problem
+        await self._store(partitions, forced=request.force, groups_copied=groups_copied or not request.force)
+        problems: list[Problem] = []
+
+        async def set_promoted(topic: Topic) -> None:
+            try:
+                await calls.alter_settings(mirror.target, topic.name, {MIRROR_PROMOTED: "true"})
+            except RequestError as error:
+                self._topics.rediscover(Side.TARGET)
+                message = f"{topic.name}: ready; set {MIRROR_PROMOTED} to true in its Topic: {error}"
+                is_declared = error.code == ErrorCode.POLICY_VIOLATION
+                problems.append(
+                    Problem(Reason.PROMOTION_NOT_APPLIED, message)
+                    if is_declared
+                    else error.problem(topic.name)
+                )
+                return
+            topic.promoted = True
+            logger.info("%s: promoted%s", topic.name, " with force" if request.force else "")
+
+        await calls.for_each(topics, set_promoted)
+        return min(problems, default=None)
+
+    async def _read_target(self, partitions: list[Partition]) -> bool:
+        """Read the target's ends, and return whether they are the known ones. Raises RequestError.
+
+        Unlike ListOffsets, this request fails if another copier has promoted the topic, so no new record is counted.
+        """
+        target = self._mirror.target
+        by_key = {partition.key: partition for partition in partitions}
+        is_unchanged = True
+        for broker, keys in calls.by_leader(target, by_key).items():
+            for first in range(0, len(keys), MAX_PARTITIONS):
+                part = [by_key[key] for key in keys[first : first + MAX_PARTITIONS]]
+                request = AppendMirroredRequest(0, [partition.to_append(QUERY) for partition in part])
+                for partition, result in zip(part, await target.append(broker, request), strict=True):
+                    if (
+                        result.error_code == ErrorCode.POLICY_VIOLATION
+                        or result.high_watermark != result.log_end
+                    ):
+                        raise RequestError(Side.TARGET, f"{partition.name} is being replicated or promoted")
+                    check(Side.TARGET, result)
+                    if result.log_end != partition.copied:
+                        is_unchanged, partition.verified_epoch = False, None
+                    partition.observe_target(result.log_end, result.last_stable_offset, result.log_start)
+        return is_unchanged
+
+    async def _finish_guarded(self, request: Selector, topics: list[Topic]) -> Problem | None:
+        """Copy what remains, and return a problem unless the source is still idle. Raises RequestError."""
+        mirror = self._mirror
+        if problem := await self._groups.copy(topics, final=True):
+            return problem
+        await offsets.follow_log_start(mirror, topics)
+        if mirror.spec.copy is not None:
+            return None
+        self._topics.rediscover(Side.SOURCE)
+        await self._topics.survey(mirror.source)
+        if failures := await offsets.watch_source(mirror, topics):
+            raise failures[0]
+        # The survey may have found another topic or partition, and the user may have cancelled the request.
+        await self.read_requests()
+        current = [
+            topic
+            for topic in mirror.topics.values()
+            if not topic.promoted and mirror.request(topic) == request
+        ]
+        if current != topics:
+            return Problem(Reason.LAGGING, "the selected topics have changed during the promotion")
+        return next((problem for topic in topics for problem in progress.blockers(mirror, topic)), None)
+
+    async def _store(self, partitions: list[Partition], *, forced: bool, groups_copied: bool) -> None:
+        mirror = self._mirror
+        finals = {
+            partition: partition.state._replace(
+                final=True,
+                forced=forced,
+                groups_copied=groups_copied,
+                open_transaction=partition.stable if partition.stable != partition.copied else None,
+                request=partition.record.request if partition.record else None,
+                saved_ms=mirror.clock.now_ms(),
+            )
+            for partition in partitions
+        }
+        if mirror.spec.copy is not None:
+            # A tenant may use only the groups of its prefix.
+            for partition, final in finals.items():
+                partition.state = final
+            await mirror.save(partitions[0].topic)
+            return
+        async with self._reading:
+            await mirror.store(PROMOTIONS_GROUP, finals)
+            for partition, final in finals.items():
+                partition.record = final
+        ends = {partition.key: calls.Committed(final.offset) for partition, final in finals.items()}
+        await calls.commit_offsets(mirror.target, CUT_OVER_GROUP, ends)
+
+    async def _keep_records(self) -> None:
+        """Commit the entries of `PROMOTIONS_GROUP` again before they expire."""
+        now_ms = self._mirror.clock.now_ms()
+        old = {
+            partition: partition.record
+            for topic in self._mirror.topics.values()
+            for partition in topic.existing
+            if partition.record is not None and now_ms - (partition.record.saved_ms or 0) > _RECOMMIT_MS
+        }
+        if old:
+            await self._mirror.store(PROMOTIONS_GROUP, old)

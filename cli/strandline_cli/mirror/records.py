@@ -1,0 +1,265 @@
+"""Moves batches from the source's leaders to the target's.
+
+    unverified ──resume──▶ verified ──fetch──▶ append ──▶ verified        any failure ──▶ unverified, after a backoff
+
+Each source broker has at most one fetch in flight, and its partitions take turns. A partition is not fetched again until
+its append has ended, nor while its target broker has too many appends in flight. That limits memory, and a slow partition
+or broker delays no other. A fetch does not wait for new records, because it would delay partitions that become ready.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, AppendMirroredRequest, MirroredResult
+from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.errors import RequestError, Side, error_of
+from strandline_cli.mirror.resume import resume
+from strandline_cli.mirror.state import Mirror, Partition
+from strandline_cli.mirror.status import Problem, Reason
+
+FETCH_BYTES: Final = 4 << 20
+_APPENDS_PER_BROKER: Final = 3
+_RESUMES_PER_BROKER_PAIR: Final = 2
+_APPEND_TIMEOUT_MS: Final = 5000
+_BACKLOG_WAIT_MS: Final = 500
+"""How long a source may take to load records from its bucket."""
+_ACTIVE_POLL_S: Final = 0.1
+_IDLE_POLL_S: Final = 0.5
+_TOO_LARGE: Final = {
+    ErrorCode.MESSAGE_TOO_LARGE: "max.message.bytes",
+    ErrorCode.RECORD_LIST_TOO_LARGE: "segment.bytes",
+}
+
+
+class Records:
+    """Schedules the work of all partitions."""
+
+    def __init__(
+        self, mirror: Mirror, is_paused: Callable[[], bool], on_promoted: Callable[[], None]
+    ) -> None:
+        """`on_promoted` is called when the target reports that a topic is no longer following."""
+        self._mirror = mirror
+        self._is_paused = is_paused
+        self._on_promoted = on_promoted
+        self._tasks = asyncio.TaskGroup()
+        self._fetching: set[int] = set()
+        self._appends: Counter[int] = Counter()
+        self._resumes: Counter[tuple[int, int]] = Counter()
+
+    async def run(self) -> None:
+        """Copy until cancelled."""
+        mirror = self._mirror
+        async with self._tasks:
+            while True:
+                mirror.work.clear()
+                wait_s = _IDLE_POLL_S if self._is_paused() else self._dispatch()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await mirror.work.wait()
+
+    def _dispatch(self) -> float:
+        """Start all work that is due, and return the time until more is due."""
+        mirror, now = self._mirror, self._mirror.clock.monotonic()
+        next_at = now + _IDLE_POLL_S
+        fetches: dict[int, list[Partition]] = {}
+        for topic in mirror.following():
+            has_source = topic.source is not None and topic.source_settings is not None
+            for partition in () if topic.frozen else topic.existing:
+                if (
+                    partition.busy
+                    or partition.is_complete
+                    or (not has_source and partition.copied is not None)
+                ):
+                    continue
+                if partition.due_at > now:
+                    next_at = min(next_at, partition.due_at)
+                    continue
+                source = mirror.source.leader(partition.source_key).broker
+                target = mirror.target.leader(partition.key).broker
+                if partition.verified_epoch is None:
+                    if self._resumes[source, target] < _RESUMES_PER_BROKER_PAIR:
+                        self._resumes[source, target] += 1
+                        self._start([partition], self._resume(partition, (source, target)))
+                elif source not in self._fetching and self._appends[target] < _APPENDS_PER_BROKER:
+                    fetches.setdefault(source, []).append(partition)
+        for broker, partitions in fetches.items():
+            partitions.sort(key=lambda partition: partition.served_at)
+            del partitions[MAX_PARTITIONS:]
+            self._fetching.add(broker)
+            self._start(partitions, self._fetch(broker, partitions))
+        return max(next_at - now, 0.001)
+
+    def _start(self, partitions: list[Partition], work: Coroutine[Any, Any, None]) -> None:
+        for partition in partitions:
+            partition.busy = True
+        self._tasks.create_task(work).add_done_callback(lambda _: self._mirror.work.set())
+
+    async def _resume(self, partition: Partition, brokers: tuple[int, int]) -> None:
+        await resume(self._mirror, partition)
+        self._resumes[brokers] -= 1
+        partition.busy = False
+
+    async def _fetch(self, broker: int, partitions: list[Partition]) -> None:
+        mirror, sent_at = self._mirror, self._mirror.clock.monotonic()
+        positions = {
+            partition: calls.Position(
+                partition.source_key, source.id, epoch, max(partition.copied or 0, partition.source_start)
+            )
+            for partition in partitions
+            if (source := partition.topic.source) is not None
+            and (epoch := partition.verified_epoch) is not None
+        }
+        has_backlog = any(
+            (partition.latest_source_end or 0) > at.offset for partition, at in positions.items()
+        )
+        rows = {}
+        try:
+            if positions:
+                wait_ms = _BACKLOG_WAIT_MS if has_backlog else 0
+                rows = await calls.fetch(mirror.source, broker, positions.values(), FETCH_BYTES, wait_ms)
+        except RequestError as error:
+            self._fail(list(positions), error)
+            positions = {}
+        self._fetching.remove(broker)
+        for partition in partitions:
+            partition.busy = False
+        is_full = sum(len(row.records or b"") for row in rows.values()) >= FETCH_BYTES // 4
+        appends: dict[tuple[int, bool], dict[Partition, rules.Chunk]] = {}
+        for partition, position in positions.items():
+            row = rows.get(partition.source_key)
+            if (chunk := self._take(partition, position.offset, row, sent_at, is_full=is_full)) is not None:
+                # Partitions that must wait for a checkpoint get their own request.
+                route = mirror.target.leader(partition.key).broker, _needs_checkpoint(partition)
+                appends.setdefault(route, {})[partition] = chunk
+                partition.appending = True
+        for (target, _), chunks in appends.items():
+            self._appends[target] += 1
+            self._start(list(chunks), self._append(target, chunks))
+
+    def _take(
+        self, partition: Partition, offset: int, row: Any, sent_at: float, *, is_full: bool
+    ) -> rules.Chunk | None:
+        """Process a partition of a fetch response, and return what to append."""
+        clock, topic = self._mirror.clock, partition.topic
+        now, position = clock.monotonic(), partition.copied or 0
+        if row is None or topic.frozen or topic.promoted or topic.source is None:
+            partition.due_at = _next_tick(now, _IDLE_POLL_S)
+            return None
+        if row.error_code:
+            self._fail([partition], error_of(Side.SOURCE, row))
+            return None
+        partition.observe_source(row.high_watermark, sent_at, clock)
+        partition.source_stable = row.last_stable_offset
+        # The log start in a response can be newer than its records, and must not move the next fetch past them.
+        partition.source_start = max(partition.source_start, min(row.log_start_offset, offset))
+        try:
+            chunk = rules.take_batches(partition.name, row.records or b"", position, partition.state.cut)
+        except DecodeError as error:
+            chunk = Problem(Reason.SOURCE_REJECTED, f"{partition.name}: a batch is unreadable: {error}")
+        if chunk is None and position < offset == row.high_watermark:
+            # The source's log is empty, and starts after the target's end.
+            end = offset if partition.state.cut is None else min(offset, partition.state.cut)
+            chunk = rules.Chunk(rules.filler(end) if position else b"", end)
+        if chunk is None:
+            if offset >= row.high_watermark:
+                partition.succeed(_next_tick(now, _IDLE_POLL_S))
+                partition.served_at = now
+            elif not is_full:
+                partition.due_at = _next_tick(now, _ACTIVE_POLL_S)
+            return None
+        if position == 0:
+            partition.state = partition.state._replace(complete_ms=partition.state.observed_ms)
+        elif isinstance(chunk, rules.Chunk):
+            complete_ms = partition.state.complete_ms
+            chunk = (
+                rules.check_tombstones(
+                    partition.name, chunk.first_gap, complete_ms, clock.now_ms(), topic.settings
+                )
+                or chunk
+            )
+        if isinstance(chunk, Problem):
+            partition.fail(chunk, now)
+            return None
+        if chunk.epoch is not None and chunk.epoch != partition.state.epoch:
+            partition.state = partition.state._replace(epoch=chunk.epoch, epoch_start=chunk.epoch_start)
+        partition.served_at = now
+        return chunk
+
+    async def _append(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
+        mirror, partitions = self._mirror, list(chunks)
+        for partition in partitions:
+            try:
+                if _needs_checkpoint(partition) and partition.verified_epoch is not None:
+                    await mirror.save(partition.topic)
+            except RequestError as error:
+                self._fail([other for other in partitions if other.topic is partition.topic], error)
+        chunks = {
+            partition: chunk for partition, chunk in chunks.items() if partition.verified_epoch is not None
+        }
+        appends = [
+            # Only an empty log moves to the source's start. `resume` has decided that any later gap is harmless.
+            partition.to_append(
+                partition.copied or 0,
+                0 if partition.copied else min(partition.source_start, chunk.end),
+                chunk.records,
+            )
+            for partition, chunk in chunks.items()
+        ]
+        try:
+            if appends:
+                results = await mirror.target.append(
+                    broker, AppendMirroredRequest(_APPEND_TIMEOUT_MS, appends)
+                )
+                for (partition, chunk), result in zip(chunks.items(), results, strict=True):
+                    self._finish(partition, chunk, result)
+        except RequestError as error:
+            self._fail(list(chunks), error)
+        self._appends[broker] -= 1
+        for partition in partitions:
+            partition.busy = partition.appending = False
+
+    def _finish(self, partition: Partition, chunk: rules.Chunk, result: MirroredResult) -> None:
+        now = self._mirror.clock.monotonic()
+        if result.error_code == ErrorCode.NONE:
+            self._mirror.copied_bytes += len(chunk.records)
+            # A second copier may have appended more, which this one has not verified.
+            partition.observe_target(chunk.end, min(result.last_stable_offset, chunk.end), result.log_start)
+            has_backlog = chunk.end < (partition.latest_source_end or 0)
+            partition.succeed(now if has_backlog else _next_tick(now, _ACTIVE_POLL_S))
+        elif result.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+            partition.fail(None, now)
+        elif result.error_code == ErrorCode.POLICY_VIOLATION:
+            self._on_promoted()
+            partition.fail(
+                Problem(Reason.TARGET_UNAVAILABLE, f"{partition.name}: {result.error_message}"), now
+            )
+        elif result.error_code in _TOO_LARGE:
+            message = (
+                f"{partition.name}: a batch is too large; raise {_TOO_LARGE[result.error_code]} in the target"
+            )
+            partition.fail(Problem(Reason.TARGET_REJECTED, message), now)
+        else:
+            self._fail([partition], error_of(Side.TARGET, result))
+
+    def _fail(self, partitions: list[Partition], error: RequestError) -> None:
+        mirror = self._mirror
+        (mirror.source if error.side is Side.SOURCE else mirror.target).stale.set()
+        for partition in partitions:
+            partition.fail(error.problem(partition.name), mirror.clock.monotonic())
+
+
+def _needs_checkpoint(partition: Partition) -> bool:
+    saved, state = partition.saved, partition.state
+    return saved is None or (saved.epoch, saved.cut) != (state.epoch, state.cut)
+
+
+def _next_tick(now: float, interval_s: float) -> float:
+    """Return the next multiple of an interval, so that waiting partitions share a fetch."""
+    return (math.floor(now / interval_s + 0.01) + 1) * interval_s

@@ -1,0 +1,402 @@
+"""The copier's decisions (design section 6.9). Pure: no request, no clock and no state.
+
+The target is never truncated, so every doubt about the source's history ends in a stall instead of an append.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import Enum
+from typing import Final, NamedTuple
+
+from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
+from strandline_broker.errors import DecodeError
+from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, ResourceType
+from strandline_broker.wire import batch
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+from strandline_broker.wire.compression import Compression
+from strandline_broker.wire.primitives import Buffer
+from strandline_cli.mirror.checkpoint import Checkpoint
+from strandline_cli.mirror.spec import MirrorSpec, Selector
+from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
+
+QUIET_S: Final = 10.0
+"""A guarded promotion waits until the source has received nothing for this long."""
+COPY_AGAIN: Final = "delete the topic in the target to copy it again, or promote it with force"
+CHANGED_HISTORY: Final = (Reason.DIVERGED, Reason.SOURCE_TRUNCATED)
+
+# -- settings -----------------------------------------------------------------------------------------------------------
+
+# These decide which records exist or are accepted, so they are copied even if the source has them from a broker default.
+_ALWAYS_COPIED: Final = (
+    "cleanup.policy",
+    "compression.type",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+)
+# Storage and replication are the target cluster's choice.
+_NEVER_COPIED: Final = ("mirror.", "remote.", "local.", "leader.", "follower.", "min.insync.", "unclean.")
+
+
+class Setting(NamedTuple):
+    """The effective value of a topic setting."""
+
+    value: str
+    is_explicit: bool
+    """Whether the topic sets it, as opposed to a default."""
+
+
+def copied_settings(source: Mapping[str, Setting]) -> dict[str, str]:
+    """Return the settings that the target topic gets, in canonical form."""
+    found = {}
+    for name, (value, is_explicit) in source.items():
+        config = TOPIC_CONFIGS.get(name)
+        if config is None or not config.supported or name.startswith(_NEVER_COPIED):
+            continue
+        if is_explicit or name in _ALWAYS_COPIED:
+            try:
+                found[name] = config.normalise(value)
+            except InvalidTopicConfig:
+                if name in _ALWAYS_COPIED:
+                    found[name] = value  # the target rejects it, which is safer than a default
+    return found
+
+
+def changed_settings(wanted: Mapping[str, str], target: Mapping[str, Setting]) -> dict[str, str]:
+    """Return the settings to change in the target. `max.message.bytes` only grows, because old batches may need it."""
+    changes = {
+        name: value for name, value in wanted.items() if name not in target or target[name].value != value
+    }
+    size = "max.message.bytes"
+    if (
+        size in changes
+        and size in target
+        and changes[size].isdigit()
+        and int(changes[size]) < int(target[size].value)
+    ):
+        del changes[size]
+    return changes
+
+
+def is_repartition_topic(name: str, settings: Mapping[str, str]) -> bool:
+    """Return whether Kafka Streams deletes this topic's records as soon as it has processed them.
+
+    No copier can keep ahead of that, and no application needs those records.
+    """
+    is_permanent = settings.get("retention.ms") == "-1" and settings.get("cleanup.policy") == "delete"
+    return is_permanent and name.endswith("-repartition")
+
+
+# -- batches ------------------------------------------------------------------------------------------------------------
+
+
+class Chunk(NamedTuple):
+    """Whole batches to append."""
+
+    records: Buffer
+    end: int
+    """The target's log end after the append."""
+    epoch: int | None = None
+    """The source's leader epoch of the last batch."""
+    epoch_start: int | None = None
+    first_gap: int | None = None
+    """The first offset that has no record."""
+
+
+def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> Chunk | Problem | None:
+    """Return the part of a fetch response that continues a log which ends at `position`, or None if there is none.
+
+    Nothing from `cut` on is taken. Raises DecodeError.
+    """
+    view = memoryview(records)
+    start = stop = 0
+    end, epoch, epoch_start, first_gap = position, None, None, None
+    tail = b""
+    while stop + batch.MAGIC_OFFSET < len(view) and end != cut:
+        if view[stop + batch.MAGIC_OFFSET] != batch.MAGIC:
+            if stop > start:
+                break
+            return Problem(
+                Reason.OLD_MESSAGE_FORMAT,
+                f"{name}: the source has records in a format of before Kafka 0.11; copy this topic with MirrorMaker, "
+                "or copy it again after they have expired",
+            )
+        _, header = next(batch.iter_batches(view, stop), (0, None))
+        if header is None:
+            break
+        if header.next_offset <= position and stop == start:
+            start = stop = stop + header.size
+            continue
+        if header.base_offset < end:
+            return Problem(
+                Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"
+            )
+        if first_gap is None and (
+            header.base_offset > end or header.record_count <= header.last_offset_delta
+        ):
+            first_gap = end
+        if header.leader_epoch != epoch:
+            epoch, epoch_start = header.leader_epoch, header.base_offset
+        if cut is not None and header.next_offset > cut:
+            tail, end = _truncated(view[stop : stop + header.size], header, cut), cut
+        else:
+            stop, end = stop + header.size, header.next_offset
+    if end == position:
+        return None
+    return Chunk(
+        bytes(view[start:stop]) + tail if tail else view[start:stop], end, epoch, epoch_start, first_gap
+    )
+
+
+def filler(end: int) -> bytes:
+    """Return a batch without records that moves a log's end to `end`."""
+    return batch.build_batch([], base_offset=end - 1, last_offset=end - 1)
+
+
+def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
+    if header.base_offset >= cut:
+        return filler(cut)
+    if not batch.crc_ok(data):
+        raise DecodeError(f"the batch at offset {header.base_offset} has a wrong checksum")
+    return batch.build_batch(
+        [record for record in batch.iter_records(data) if record.offset < cut],
+        base_offset=header.base_offset,
+        last_offset=cut - 1,
+        compression=Compression(header.compression),
+        producer_id=header.producer_id,
+        producer_epoch=header.producer_epoch,
+        base_sequence=header.base_sequence,
+        transactional=header.is_transactional,
+        log_append_time_ms=header.max_timestamp if header.is_log_append_time else None,
+    )
+
+
+def check_tombstones(
+    name: str, gap: int | None, complete_ms: int | None, now_ms: int, settings: Mapping[str, str]
+) -> Problem | None:
+    """Return a problem if compaction may have removed a tombstone or a marker for a record that the target has.
+
+    The source keeps both for `delete.retention.ms`, and their removal leaves a gap.
+    """
+    if gap is None or "compact" not in settings.get("cleanup.policy", ""):
+        return None
+    if complete_ms is not None and now_ms - complete_ms <= int(settings.get("delete.retention.ms", 0)):
+        return None
+    return Problem(
+        Reason.TOMBSTONES_MAY_BE_MISSING,
+        f"{name}: the copy is further behind than delete.retention.ms, and the source has compacted records from offset "
+        f"{gap} on, so deleted keys could return; {COPY_AGAIN}",
+    )
+
+
+# -- history ------------------------------------------------------------------------------------------------------------
+
+
+class Comparison(Enum):
+    """How the target's last batch relates to the source's batch at the same offset."""
+
+    SAME = "same"
+    DIFFERENT = "different"
+    UNKNOWN = "unknown"
+    """Retention or compaction has removed the records on one side."""
+
+
+def compare_batches(ours: Buffer | None, theirs: Buffer | None) -> Comparison:
+    """Compare two batches, apart from what the target's leader or a cleaner changes. Raises DecodeError."""
+    if ours is None or theirs is None:
+        return Comparison.UNKNOWN
+    left, right = batch.read_header(ours), batch.read_header(theirs)
+    if (
+        not left.record_count
+        or not right.record_count
+        or left.next_offset <= right.base_offset
+        or right.next_offset <= left.base_offset
+    ):
+        return Comparison.UNKNOWN
+    if _identity(left) != _identity(right):
+        return Comparison.DIFFERENT
+    if (
+        left.base_timestamp == right.base_timestamp
+        and ours[batch.HEADER_SIZE :] == theirs[batch.HEADER_SIZE :]
+    ):
+        return Comparison.SAME
+    records = {record.offset: record for record in batch.iter_records(ours)}
+    equal = [
+        records[record.offset] == record for record in batch.iter_records(theirs) if record.offset in records
+    ]
+    return Comparison.UNKNOWN if not equal else Comparison.SAME if all(equal) else Comparison.DIFFERENT
+
+
+def _identity(header: batch.BatchHeader) -> tuple[int, ...]:
+    producer = header.producer_id | MIRRORED_PRODUCER_BIT
+    return header.base_offset, producer, header.producer_epoch, header.base_sequence, header.is_control
+
+
+class Evidence(NamedTuple):
+    """What the two clusters report about a partition whose target ends at `position`."""
+
+    position: int
+    source_end: int
+    comparison: Comparison
+    ends_with_marker: bool = False
+    """Whether the target's last batch is a transaction marker. A recovery from the bucket can write one."""
+    epoch_end: tuple[int, int] | None = None
+    """The source's newest epoch up to the checkpoint's, and that epoch's end offset (OffsetForLeaderEpoch)."""
+
+
+def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem | None:
+    """Return a problem unless the source's log continues the target's.
+
+    Equal batches are proof. The epoch decides only if the batches cannot be compared, because a second copier or a restore
+    can leave an old checkpoint.
+    """
+    position = evidence.position
+    if evidence.comparison is Comparison.SAME or position == 0:
+        return None
+    if stored.problem is not None and stored.problem.reason in CHANGED_HISTORY:
+        return stored.problem
+    common = evidence.source_end
+    if evidence.epoch_end is not None and stored.epoch is not None:
+        epoch, end = evidence.epoch_end
+        lost_epoch = epoch < stored.epoch and stored.epoch_start is not None
+        common = min(common, end if end >= 0 else common, (stored.epoch_start or 0) if lost_epoch else common)
+    is_own_marker = evidence.ends_with_marker and position > (stored.source_end or 0)
+    if common < position and not is_own_marker:
+        return Problem(
+            Reason.SOURCE_TRUNCATED,
+            f"{name}: the source has lost or replaced offsets {common} to {position - 1}, which the target has; "
+            f"{COPY_AGAIN}",
+        )
+    if common < position or evidence.comparison is Comparison.DIFFERENT:
+        return Problem(
+            Reason.DIVERGED,
+            f"{name}: the source and the target differ at offset {position - 1}; {COPY_AGAIN}",
+        )
+    return None
+
+
+def check_retention(name: str, position: int, stored: Checkpoint, available_from: int) -> Problem | None:
+    """Return a problem if the source has deleted records that the target needs."""
+    needed = position or stored.first_offset
+    last = available_from if stored.cut is None else min(available_from, stored.cut)
+    if needed is None or last <= needed:
+        return None
+    return Problem(
+        Reason.RECORDS_EXPIRED,
+        f"{name}: the source deleted offsets {needed} to {last - 1} before they were copied; {COPY_AGAIN}",
+    )
+
+
+# -- promotion ----------------------------------------------------------------------------------------------------------
+
+
+def blockers(topic: str, partitions: Iterable[tuple[PartitionStatus, float]]) -> list[Problem]:
+    """Return what a guarded promotion waits for, once per reason. Each partition comes with its source's idle time."""
+    found: dict[Reason, list[Problem]] = {}
+    for partition, quiet_s in partitions:
+        if (problem := _blocker(f"{topic}-{partition.partition}", partition, quiet_s)) is not None:
+            found.setdefault(problem.reason, []).append(problem)
+    return [
+        first._replace(message=f"{first.message} (and {len(others)} more)") if others else first
+        for first, *others in found.values()
+    ]
+
+
+def _blocker(name: str, partition: PartitionStatus, quiet_s: float) -> Problem | None:
+    if partition.problem is not None:
+        return partition.problem
+    if partition.lag is None:
+        return Problem(Reason.LAGGING, f"{name}: the lag is unknown")
+    if partition.lag:
+        return Problem(Reason.LAGGING, f"{name}: the lag is {partition.lag}")
+    if quiet_s < QUIET_S:
+        return Problem(
+            Reason.SOURCE_ACTIVE,
+            f"{name}: the source has not been idle for {QUIET_S:.0f} s; stop its producers",
+        )
+    if partition.open_transaction is not None:
+        return Problem(
+            Reason.TRANSACTION_OPEN,
+            f"{name}: a transaction is open from offset {partition.open_transaction}; end it in the source",
+        )
+    return None
+
+
+def losses(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
+    """Describe what a forced promotion gives up in each partition."""
+    for partition in partitions:
+        name, time = f"{topic}-{partition.partition}", format_time(partition.observed_ms)
+        if partition.lag is None or partition.copied is None or time is None:
+            yield f"{name}: the lag is unknown"
+        else:
+            missing = f" (offsets {partition.copied} to {partition.copied + partition.lag - 1})"
+            lag = f"{partition.lag}{missing if partition.lag else ''}"
+            yield f"{name}: the lag was {lag} at {time}; later records are unknown"
+        yield from aborted(topic, [partition])
+
+
+def aborted(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
+    """Describe the transactions that a promotion aborts."""
+    for partition in partitions:
+        if partition.open_transaction is not None:
+            yield (
+                f"{topic}-{partition.partition}: open transactions are aborted; the oldest begins at offset "
+                f"{partition.open_transaction}"
+            )
+
+
+# -- ACLs ---------------------------------------------------------------------------------------------------------------
+
+
+def narrow(rule: AclRule, spec: MirrorSpec) -> set[AclRule]:
+    """Return rules that have the effect of `rule` on the selected names, and none on other names.
+
+    A transactional id counts as selected if a selector of topics or groups matches it.
+    """
+    selectors = {
+        ResourceType.TOPIC: spec.topics,
+        ResourceType.GROUP: spec.groups,
+        ResourceType.TRANSACTIONAL_ID: spec.topics + spec.groups,
+    }.get(rule.resource_type, ())
+    own = pattern_of(rule)
+    found = set()
+    for selector in selectors:
+        if _covers(selector, own):
+            found.add(rule)
+        elif _covers(own, selector) and selector.text != WILDCARD:
+            kind = PatternType.PREFIXED if selector.is_prefix else PatternType.LITERAL
+            found.add(rule._replace(resource_name=selector.text, pattern_type=kind))
+    return found
+
+
+def surplus_rules(
+    ours: set[AclRule], wanted: set[AclRule], spec: MirrorSpec, user: str | None
+) -> set[AclRule]:
+    """Return the target's rules within the selection that the source lacks, except those of the copier's own user."""
+    return {rule for rule in ours - wanted if rule in narrow(rule, spec) and rule.principal != f"User:{user}"}
+
+
+def pattern_of(rule: AclRule) -> Selector:
+    """Return the names that a rule applies to."""
+    if rule.pattern_type is PatternType.LITERAL and rule.resource_name == WILDCARD:
+        return Selector("", is_prefix=True)
+    return Selector(rule.resource_name, rule.pattern_type is PatternType.PREFIXED)
+
+
+def _covers(wide: Selector, other: Selector) -> bool:
+    return wide.matches(other.text) and (wide.is_prefix or not other.is_prefix)
+
+
+def is_frozen(rule: AclRule, promoted: Collection[Selector]) -> bool:
+    """Return whether a requested or completed promotion has ended the copying of a rule."""
+    if rule.resource_type is not ResourceType.TOPIC:
+        return bool(promoted)
+    own = pattern_of(rule)
+    return any(_covers(own, selector) or _covers(selector, own) for selector in promoted)

@@ -1,0 +1,294 @@
+"""Finds the selected topics in both clusters, and gives the target the source's topics, partitions and settings.
+
+Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from strandline_broker.cluster.mirroring import MIRROR_PROMOTED, MIRROR_SOURCE, mirror_source
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.checkpoint import Checkpoint, checkpoint_group
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.state import UNAVAILABLE, Mirror, Partition, Topic, logger, read_checkpoint
+from strandline_cli.mirror.status import Problem, Reason
+
+_DISCOVERY_S: Final = 10.0
+"""How often the copier lists all topics and reads their settings."""
+_RETRY_REJECTED_S: Final = 10.0
+
+
+class Topics:
+    """Keeps `Mirror.topics` up to date."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        self._discovered_at = dict.fromkeys(Side, -math.inf)
+        # By name and topic id.
+        self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, rules.Setting] | RequestError]] = {
+            side: {} for side in Side
+        }
+        self._rejected_at: dict[str, float] = {}
+
+    def rediscover(self, side: Side) -> None:
+        """Make the next survey of a cluster a complete one, and start it soon."""
+        self._discovered_at[side] = -math.inf
+        (self._mirror.source if side is Side.SOURCE else self._mirror.target).stale.set()
+
+    async def survey(self, cluster: Cluster) -> None:
+        """Read a cluster's leaders, and from time to time all its topics and their settings. Raises RequestError."""
+        mirror, now = self._mirror, self._mirror.clock.monotonic()
+        is_complete = now >= self._discovered_at[cluster.side] + _DISCOVERY_S
+        if is_complete:
+            self._discovered_at[cluster.side] = now
+        names = {entry.text for entry in mirror.spec.topics if not entry.is_prefix}
+        names |= {name for name in mirror.topics if mirror.selects(name)}
+        selected: Callable[[str], bool] = mirror.selects
+        if cluster.side is Side.TARGET and mirror.spec.copy is not None:
+            names = {mirror.spec.copy.name}
+            selected = names.__contains__
+        lists_all = is_complete and any(entry.is_prefix for entry in mirror.spec.topics)
+        try:
+            await cluster.refresh(None if lists_all else names | set(cluster.topics), selected)
+            known = self._settings[cluster.side]
+            keys = {name: (name, topic.id) for name, topic in cluster.topics.items()}
+            due = [
+                name for name, key in keys.items() if is_complete or not isinstance(known.get(key), Mapping)
+            ]
+            found = await calls.describe_settings(cluster, due)
+        except RequestError:
+            if is_complete:
+                self._discovered_at[cluster.side] = -math.inf
+            raise
+        known = self._settings[cluster.side]
+        self._settings[cluster.side] = {key: known[key] for key in keys.values() if key in known} | {
+            keys[name]: settings for name, settings in found.items() if name in keys
+        }
+        self._match()
+
+    def _match(self) -> None:
+        """Pair the topics of the two clusters."""
+        mirror = self._mirror
+        if mirror.target.id is None:
+            return
+        names = {entry.text for entry in mirror.spec.topics if not entry.is_prefix} | set(
+            mirror.source.topics
+        )
+        if mirror.spec.copy is None:
+            names |= {
+                name
+                for (name, _), settings in self._settings[Side.TARGET].items()
+                if isinstance(settings, RequestError) or MIRROR_SOURCE in settings
+            }
+        topics = {}
+        for name in sorted(filter(mirror.selects, names)):
+            target = mirror.target.topics.get(mirror.target_name(name))
+            topic = mirror.topics.get(name)
+            if topic is None or (topic.target and topic.target.id) != (target and target.id):
+                topic = Topic(name, mirror.target_name(name), target)
+            if target and (topic.target is None or len(target.leaders) >= len(topic.target.leaders)):
+                topic.target = target
+            self._update(topic)
+            topics[name] = topic
+        mirror.topics = topics
+        mirror.work.set()
+
+    def _update(self, topic: Topic) -> None:
+        mirror, now = self._mirror, self._mirror.clock.monotonic()
+        source = mirror.source.topics.get(topic.source_name)
+        theirs = source and self._settings[Side.SOURCE].get((topic.source_name, source.id))
+        ours = topic.target and self._settings[Side.TARGET].get((topic.name, topic.target.id))
+        origin = mirror_source(mirror.source.id or "", source.id_text) if source else ""
+        if origin != topic.origin:
+            topic.origin, topic.source_settings = origin, None
+        if isinstance(theirs, Mapping):
+            topic.source_settings = theirs
+            topic.settings = rules.copied_settings(theirs) | dict(
+                mirror.spec.copy.settings if mirror.spec.copy else {}
+            )
+        if isinstance(ours, Mapping):
+            topic.target_settings = ours
+            topic.promoted |= MIRROR_PROMOTED in ours and ours[MIRROR_PROMOTED].value == "true"
+        errors = (
+            theirs,
+            ours,
+            mirror.source.denied.get(topic.source_name),
+            mirror.target.denied.get(topic.name),
+        )
+        error = next((error for error in errors if isinstance(error, RequestError)), None)
+        topic.note("describe", error.problem(topic.name) if error and not topic.promoted else None, now)
+        topic.mismatch.set(self._mismatch(topic), now)
+        topic.source = source if topic.mismatch.problem is None else None
+        if topic.mismatch.problem is not None and topic.mismatch.problem.reason is Reason.TARGET_EXISTS:
+            topic.partitions = []
+        elif topic.partitions:
+            self._extend(topic)
+
+    def _mismatch(self, topic: Topic) -> Problem | None:
+        name, source_id = topic.name, self._mirror.source.id
+        if topic.target_settings is not None and (
+            not topic.follows or (source_id is not None and topic.follows.rpartition("/")[0] != source_id)
+        ):
+            what = (
+                f"it is a mirror of another cluster ({topic.follows})"
+                if topic.follows
+                else "it is not a mirror"
+            )
+            message = (
+                f"{name}: the target has a topic of this name, and {what}; delete it or do not select it"
+            )
+            return Problem(Reason.TARGET_EXISTS, message)
+        if source_id is None or topic.source_name in self._mirror.source.denied:
+            return None
+        if not topic.origin and topic.target is None:
+            return Problem(
+                Reason.TOPIC_NOT_FOUND, f"the source has no topic {topic.source_name}; check the name"
+            )
+        if not topic.origin and not topic.promoted:
+            return Problem(
+                Reason.SOURCE_DELETED,
+                f"{name}: the source topic was deleted, or the copier may no longer describe it; delete the topic in "
+                "the target, or promote it with force",
+            )
+        if topic.origin and topic.follows and topic.origin != topic.follows:
+            if topic.promoted:
+                message = (
+                    f"{name}: the source topic was created again after the promotion; move its producers"
+                )
+                return Problem(Reason.SOURCE_STILL_WRITTEN, message)
+            message = f"{name}: the source topic was deleted and created again; {rules.COPY_AGAIN}"
+            return Problem(Reason.SOURCE_RECREATED, message)
+        return None
+
+    def partition_count(self, topic: Topic) -> int:
+        """Return how many partitions the target topic should have."""
+        existing = len(topic.target.leaders) if topic.target else 0
+        if self._mirror.spec.copy is not None:
+            return existing or len(self._mirror.spec.copy.ends)
+        return max(existing, len(topic.source.leaders) if topic.source else 0)
+
+    def _extend(self, topic: Topic) -> None:
+        topic.partitions += [
+            Partition(topic, index) for index in range(len(topic.partitions), self.partition_count(topic))
+        ]
+
+    async def load(self) -> None:
+        """Read the checkpoints of mirrored topics that are new to this copier."""
+        await calls.for_each(
+            (
+                topic
+                for topic in self._mirror.topics.values()
+                if topic.follows
+                and not topic.partitions
+                and (
+                    topic.mismatch.problem is None
+                    or topic.mismatch.problem.reason is not Reason.TARGET_EXISTS
+                )
+            ),
+            self._load,
+        )
+
+    async def _load(self, topic: Topic) -> None:
+        mirror = self._mirror
+        try:
+            offsets = await calls.fetch_offsets(mirror.target, group := checkpoint_group(topic.name))
+        except RequestError as error:
+            topic.note("load", error.problem(f"group {group}"), mirror.clock.monotonic())
+            return
+        topic.note("load", None, 0)
+        if topic.partitions:
+            return  # another step has loaded them meanwhile
+        self._extend(topic)
+        for partition in topic.partitions:
+            partition.saved = read_checkpoint(offsets, topic, partition.index)
+            partition.state = partition.saved or Checkpoint()
+            if mirror.spec.copy is not None and partition.state.cut is None:
+                partition.state = partition.state._replace(cut=mirror.spec.copy.ends.get(partition.index, 0))
+        mirror.work.set()
+
+    async def maintain(self, *, may_create: bool) -> None:
+        """Create topics and partitions in the target, and change their settings."""
+        mirror, now = self._mirror, self._mirror.clock.monotonic()
+        self._rejected_at = {
+            name: at for name, at in self._rejected_at.items() if now < at + _RETRY_REJECTED_S
+        }
+        due = [
+            topic
+            for topic in mirror.topics.values()
+            if topic.source is not None
+            and topic.source_settings is not None
+            and topic.name not in self._rejected_at
+            if (may_create if topic.target is None else topic.is_following and not topic.frozen)
+        ]
+        await calls.for_each(due, self._maintain)
+
+    async def _maintain(self, topic: Topic) -> None:
+        problem = None
+        try:
+            if topic.target is None:
+                problem = await self._create(topic)
+            else:
+                await self._alter(topic)
+        except RequestError as error:
+            problem = error.problem(topic.name)
+            if problem.reason is Reason.TARGET_REJECTED and topic.target is not None:
+                problem = Problem(
+                    Reason.SETTINGS_DIFFER, f"{topic.name}: {self._differences(topic)}: {error}"
+                )
+            if problem.reason not in UNAVAILABLE:
+                self._rejected_at[topic.name] = self._mirror.clock.monotonic()
+        topic.note("maintain", problem, self._mirror.clock.monotonic())
+
+    async def _create(self, topic: Topic) -> Problem | None:
+        request = self._mirror.request(topic)
+        if request is not None and request.force:
+            # The new topic would be promoted at once, without its records.
+            message = (
+                f"{topic.name}: only the source has this topic; remove force from the promotion to copy it"
+            )
+            return Problem(Reason.TOPIC_NOT_FOUND, message)
+        settings = {**topic.settings, MIRROR_SOURCE: topic.origin}
+        try:
+            await calls.create_topic(self._mirror.target, topic.name, self.partition_count(topic), settings)
+            logger.info("%s: created in the target", topic.name)
+        except RequestError as error:
+            if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise
+            return Problem(
+                Reason.TARGET_UNAVAILABLE, f"{topic.name}: the target cannot create it yet: {error}"
+            )
+        finally:
+            self._mirror.target.stale.set()
+        return None
+
+    async def _alter(self, topic: Topic) -> None:
+        target = self._mirror.target
+        if changes := rules.changed_settings(topic.settings, topic.target_settings or {}):
+            await calls.alter_settings(target, topic.name, changes)
+            logger.info("%s: changed %s", topic.name, ", ".join(changes))
+            self.rediscover(Side.TARGET)
+        if (count := self.partition_count(topic)) > len(topic.existing):
+            body = {
+                "topics": [{"name": topic.name, "count": count, "assignments": None}],
+                "timeout": calls.ADMIN_TIMEOUT_MS,
+            }
+            target.stale.set()
+            for result in (
+                await target.send(ApiKey.CREATE_PARTITIONS, body, None, calls.ADMIN_TIMEOUT_S)
+            ).results:
+                # INVALID_PARTITIONS means that the metadata was stale.
+                if result.error_code != ErrorCode.INVALID_PARTITIONS:
+                    check(Side.TARGET, result)
+
+    def _differences(self, topic: Topic) -> str:
+        changes = rules.changed_settings(topic.settings, topic.target_settings or {})
+        wanted = [f"{name}={value}" for name, value in changes.items()]
+        if (count := self.partition_count(topic)) > len(topic.existing):
+            wanted.append(f"{count} partitions")
+        return f"the source has {', '.join(wanted)}, but the target rejects the change"
