@@ -183,7 +183,9 @@ def _no_logs():
 
 
 def test_access_control_fails_closed():
-    run_state_machine_as_test(AccessControl, settings=search.examples(1_000, stateful_step_count=STEPS))
+    run_state_machine_as_test(
+        AccessControl, settings=search.examples(1_000, in_slice=60, stateful_step_count=STEPS)
+    )
 
 
 def drop_invalid_users(monkeypatch):

@@ -7,7 +7,9 @@ import random
 from collections.abc import Iterator
 from functools import partial
 
+import pytest
 from benchmarks import requests
+from tests.harness import search
 from tests.simulation import messages
 from tests.simulation.client import SimClient
 from tests.simulation.cluster import Cluster
@@ -25,6 +27,8 @@ BATCH_BYTES = 50_000
 MOVED_BATCHES = 2000
 RATE = 100
 """Produce requests per second, to each of three leaders."""
+
+pytestmark = pytest.mark.skipif(not search.FULL, reason="takes 20 s, so it runs only at full depth")
 
 
 class BusyDisk(DiskSpeed):

@@ -213,7 +213,7 @@ def check(sequence):
 
 
 # Shrinking would start hundreds of clusters, and the sequences are short already.
-@search.examples(300, phases=[Phase.generate], report_multiple_bugs=False)
+@search.examples(300, in_slice=20, phases=[Phase.generate], report_multiple_bugs=False)
 @given(sequence=sequences)
 def test_no_tenant_gains_access_outside_its_prefix(sequence):
     errors = []
@@ -229,14 +229,17 @@ def test_no_tenant_gains_access_outside_its_prefix(sequence):
 
 @pytest.mark.parametrize(
     ("module", "function", "replacement", "violation"),
-    [
-        (tenancy, "rule_rejection", lambda *_: "", "access granted"),
-        (tenancy, "username_rejection", lambda *_: "", "access granted|impersonation"),
-        (tenancy, "_takeover_rejection", lambda *_: "", "access granted"),
-        (tenancy, "_overlap_rejection", lambda *_: "", "access granted"),
-        (tenancy, "size_rejection", lambda *_: "", "limit exceeded"),
-        (user_plans, "_confine", lambda *_: None, "access granted"),
-    ],
+    search.sample(
+        [
+            (tenancy, "rule_rejection", lambda *_: "", "access granted"),
+            (tenancy, "username_rejection", lambda *_: "", "access granted|impersonation"),
+            (tenancy, "_takeover_rejection", lambda *_: "", "access granted"),
+            (tenancy, "_overlap_rejection", lambda *_: "", "access granted"),
+            (tenancy, "size_rejection", lambda *_: "", "limit exceeded"),
+            (user_plans, "_confine", lambda *_: None, "access granted"),
+        ],
+        in_slice=2,
+    ),
 )
 def test_the_search_finds_a_mutant(module, function, replacement, violation, monkeypatch):
     monkeypatch.setattr(module, function, replacement)

@@ -36,9 +36,13 @@ FULL = DEPTH is Depth.FULL
 DEFAULT_EXAMPLES = 100
 
 
-def examples(count: int, **options: Any) -> settings:
-    """Decorate a property test that runs `count` examples at full depth. `options` are Hypothesis settings."""
-    return settings(max_examples=_example_count(count), **options)
+def examples(count: int, *, in_slice: int | None = None, **options: Any) -> settings:
+    """Decorate a property test that runs `count` examples at full depth. `options` are Hypothesis settings.
+
+    The slice runs a fifth of them, unless `in_slice` is given.
+    """
+    is_given = DEPTH is Depth.SLICE and in_slice is not None
+    return settings(max_examples=in_slice if is_given else _example_count(count), **options)
 
 
 def seeds(count: int, *, in_slice: int) -> range:
