@@ -13,8 +13,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import gc
 import heapq
+import itertools
 import logging
 import random
 import sys
@@ -195,6 +197,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._halted = False
         self._instant_ends = MAX_STEPS_PER_INSTANT
         self.set_exception_handler(lambda loop, context: self.failures.append(context))
+        # Every future calls these two, so they are replaced by callables that need no Python frame.
+        self.get_debug = itertools.repeat(False).__next__  # type: ignore[method-assign]
+        self.create_future = functools.partial(asyncio.Future, loop=self)  # type: ignore[method-assign]
 
     def time(self) -> float:
         """Return the virtual seconds since the loop was created."""
@@ -208,6 +213,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         """Schedule a callback for a virtual time. A time in the past means as soon as possible."""
+        return self._add_timer(when, callback, args, context)
+
+    def _add_timer(
+        self,
+        when: float,
+        callback: Callable[..., object],
+        args: tuple[Any, ...],
+        context: contextvars.Context | None,
+    ) -> Turn:
         turn = Turn(callback, args, context if context is not None else contextvars.copy_context(), when)
         self._made += 1
         tie = self._rng.random() if self._rng is not None else 0.0
@@ -223,7 +237,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         """Schedule for `delay` virtual seconds from now."""
-        return self.call_at(self._now + delay, callback, *args, context=context)
+        return self._add_timer(self._now + delay, callback, args, context)
 
     def call_soon(  # type: ignore[override]  # typeshed's way to say the same
         self, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
@@ -301,7 +315,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if not heap:
             raise Deadlock(f"at {self._now:.3f} s nothing is ready and nothing is scheduled")
         when, _, _, timer = heapq.heappop(heap)
-        self._now = max(self._now, when)
+        if when > self._now:  # `max` costs a call
+            self._now = when
         self._instant_ends = self.steps + MAX_STEPS_PER_INSTANT
         if self._now > self._limit_s:
             raise OutOfTime(f"{self._limit_s} s are over")

@@ -23,6 +23,7 @@ applies its part of that list to the durable version, and a crash applies a rand
 from __future__ import annotations
 
 import errno
+import functools
 import os
 import random
 import traceback
@@ -166,15 +167,15 @@ class Journal:
         kept: list[tuple[Effect, ...]] = []
         moved_to: list[Directory] = []
         for effects in self.changes:
-            if any(where is directory and node is None for where, _, node in effects):
-                moved_to += [
-                    where for where, _, node in effects if where is not directory and node is not None
-                ]
-        for effects in self.changes:
+            # A change has one effect, or two if it is a rename.
+            if effects[0][0] is not directory and effects[-1][0] is not directory:
+                kept.append(effects)
+                continue
             for where, name, node in effects:
                 if where is directory:
                     _assign(directory.durable, name, node)
             rest = tuple(effect for effect in effects if effect[0] is not directory)
+            moved_to += [where for where, _, node in rest if node is not None]
             if rest:
                 kept.append(rest)
         self.changes = kept
@@ -217,6 +218,11 @@ def _rebuild(
         copy.entries[name] = found
     copy.durable = dict(copy.entries)
     return copy
+
+
+def _used_bytes(directory: Directory) -> int:
+    nodes = directory.entries.values()
+    return sum([len(node.data) if isinstance(node, Inode) else _used_bytes(node) for node in nodes])
 
 
 def _assign(table: dict[str, Directory | Inode], name: str, node: Directory | Inode | None) -> None:
@@ -424,9 +430,10 @@ class SimDisk:
         """Return what a crash could lose now: (bytes in files, names)."""
         return sum(inode.pending_bytes() for _, inode in self.files()), len(self._journal.changes)
 
-    def files(self) -> Iterator[tuple[str, Inode]]:
-        """Walk all files, for assertions and for corrupting them on purpose."""
-        stack: list[tuple[str, Directory]] = [("", self._root)]
+    def files(self, under: str = "") -> Iterator[tuple[str, Inode]]:
+        """Walk all files, or those under one directory, for assertions and for corrupting them on purpose."""
+        top = self._find(under)
+        stack = [(f"{under}/" if under else "", top)] if isinstance(top, Directory) else []
         while stack:
             prefix, directory = stack.pop()
             for name, node in directory.entries.items():
@@ -594,7 +601,7 @@ class SimDisk:
 
     def free_bytes(self) -> int:
         """Return the bytes that may still be written."""
-        return max(0, self.capacity - sum(len(inode.data) for _, inode in self.files()))
+        return max(0, self.capacity - _used_bytes(self._root))
 
     def total_bytes(self) -> int:
         """Return the capacity."""
@@ -627,7 +634,8 @@ def _error(code: int, path: str) -> DiskError:
     return DiskError(code, os.strerror(code), path)
 
 
-def _parts(path: str) -> list[str]:
-    parts = [part for part in path.split("/") if part not in ("", ".")]
+@functools.lru_cache(maxsize=4096)
+def _parts(path: str) -> tuple[str, ...]:
+    parts = tuple(part for part in path.split("/") if part not in ("", "."))
     assert ".." not in parts, f"{path} leaves the disk's root"
     return parts

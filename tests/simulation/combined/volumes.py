@@ -166,9 +166,8 @@ class Volumes(Feature):
         """Yield the flips that are still in a log, each with its file and position."""
         for flip in self._flips:
             if flip.node.disk is log.disk and flip.end_offset > log.start_offset:
-                for path, inode in flip.node.disk.files():
-                    is_current = path.startswith(f"{log.directory}/") and not path.endswith(".deleted")
-                    if is_current and (position := inode.data.find(flip.damaged)) >= 0:
+                for path, inode in flip.node.disk.files(log.directory):
+                    if not path.endswith(".deleted") and (position := inode.data.find(flip.damaged)) >= 0:
                         yield flip, inode, position
 
     def _reject_if_damaged(self, log: Log) -> None:
