@@ -65,7 +65,7 @@ PRINT_DIGEST = """
 import json, sys
 from tests.simulation.batch import run_seed
 result = run_seed((int(sys.argv[1]), ""))
-print(json.dumps([result.digest, result.virtual_s, sorted(result.counts.items())]))
+print(json.dumps([result.violations, result.digest, result.virtual_s, sorted(result.counts.items())]))
 """
 
 
@@ -141,3 +141,4 @@ def test_a_seed_gives_the_same_run_in_every_process(mode: str) -> None:
         output = subprocess.run(command, capture_output=True, check=True, cwd=ROOT, env=environment).stdout
         runs.append(json.loads(output))
     assert runs[0] == runs[1]
+    assert runs[0][0] == []
