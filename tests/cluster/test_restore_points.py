@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from tests.harness.doubles.faulty_store import Kind
 from tests.harness.in_process import eventually, now, run, until
 from tests.harness.points.cluster import KEEP, SMALL_SEGMENTS, Failing, source
 from tests.harness.points.hazards import HAZARDS, numbers
@@ -19,6 +20,7 @@ from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Request, Step
 from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
+from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import flush_before_deletion
 from strandline_tiered.keys import PointName
 from strandline_tiered.verify import Verifier
@@ -139,6 +141,51 @@ def test_a_topic_whose_partition_set_vanishes_is_uncovered_and_not_restored_empt
     run(test())
 
 
+@pytest.mark.parametrize("has_point", [False, True])
+def test_turning_points_off_ends_the_wait_for_a_bucket_that_denies_them(has_point, tmp_path):
+    async def test():
+        async with source(tmp_path, interval_s=600 if has_point else None) as cluster:
+            cluster.faulty.plan = Failing("/points/", Kind.REFUSED)
+            await cluster.producer()
+            await until(lambda: cluster.state.protects)
+            await cluster.create("t")
+            await cluster.write("t", b"0")
+            status = await request_flush(cluster.store, "test", "denied", blocked_timeout_s=6)
+            assert "no restore point can be taken" in status.problems[0]
+            await cluster.delete_records("t", 1)
+            await asyncio.sleep(3)
+            assert cluster.keys(".seg")
+
+            await restart(cluster, tiering_restore_point_interval_ms="0", tiering_scrub_interval_ms="2000")
+            assert (await request_flush(cluster.store, "test", "off")).is_complete
+            await until(lambda: not cluster.keys(".seg"))
+            assert cluster.keys("/points/") == set()
+
+    run(test())
+
+
+def test_parts_without_a_point_stall_the_restore_only_if_a_point_was_stored(tmp_path):
+    async def test():
+        async with source(tmp_path, interval_s=None) as cluster:
+            cluster.faulty.plan = Failing(".point")
+            await cluster.producer()
+            await until(lambda: cluster.keys(".part"))
+            assert await damage_in(cluster.memory) == []
+
+            cluster.faulty.plan = None
+            await until(lambda: cluster.state.name)
+            await asyncio.sleep(1)
+            await cluster.take_point()
+            await until(lambda: len(cluster.keys(".point")) == 1)
+            bucket = cluster.lose()
+            del bucket.objects[max(cluster.keys(".point"))]
+            status = (await cluster.restore(bucket)).status
+            assert status["phase"] == "Stalled"
+            assert "the .point object is missing" in status["message"]
+
+    run(test())
+
+
 @pytest.mark.parametrize("suffix", [".point", ".part"])
 def test_a_damaged_point_stalls_the_restore(suffix, tmp_path):
     async def test():
@@ -193,10 +240,8 @@ def test_the_scrub_retracts_and_replaces_an_unusable_point(suffix, is_missing, t
             intact = cluster.memory.objects.pop(key)
             if not is_missing:
                 cluster.memory.objects[key] = intact[:-1] + b"?"
-            # Without the highest point, the bucket looks like that of a cluster that has stored none.
-            if (suffix, is_missing) != (".point", True):
-                (finding,) = await damage_in(cluster.memory)
-                assert "restore point" in finding.meaning
+            (finding,) = await damage_in(cluster.memory)
+            assert "restore point" in finding.meaning
             shown = await eventually(cluster.status, lambda found: "time" not in found)
             assert shown["message"].startswith("there is no restore point")
 

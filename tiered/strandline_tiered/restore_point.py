@@ -2,6 +2,7 @@
 
 Each broker stores a *part* with the cuts of its partitions and the offsets of its groups. The *point* lists the parts and
 the partitions that they do not cover. It is stored last, so parts without a point are leftovers of an abandoned attempt.
+A part also names the previous point, which reveals the loss of a point if only parts remain.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from strandline_tiered import envelope
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import ManifestName, PointName, parse_point_key, points_prefix
 from strandline_tiered.newest_objects import delete_all, load_newest
-from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.offsets_snapshot import OffsetsSnapshot, decode_offsets
 from strandline_tiered.point_cut import Cut, OpenTransaction
 
@@ -126,15 +127,21 @@ def decode_point(data: bytes) -> Point:
 
 
 def encode_part(
-    name: PointName, cuts: Mapping[PartitionId, Cut], offsets: Mapping[PartitionId, Sequence[bytes]]
+    name: PointName,
+    previous: PointName,
+    cuts: Mapping[PartitionId, Cut],
+    offsets: Mapping[PartitionId, Sequence[bytes]],
 ) -> tuple[bytes, ...]:
-    """Return the object in pieces. `offsets` has the pieces of each encoded snapshot."""
+    """Return the object in pieces.
+
+    `previous` is the highest stored point, or (0, 0). `offsets` has the pieces of each encoded snapshot.
+    """
     topics: dict[str, list[Any]] = {}
     for (topic_id, index), cut in cuts.items():
         row = [index, cut.end_offset, list(cut.manifest or ()), list(map(list, cut.open_transactions))]
         topics.setdefault(str(topic_id), []).append(row)
     sizes = [[str(topic_id), sum(map(len, pieces))] for (topic_id, _), pieces in offsets.items()]
-    head = orjson.dumps({"cuts": topics, "epoch": name.epoch, "offsets": sizes, "sequence": name.sequence})
+    head = orjson.dumps({"cuts": topics, "offsets": sizes, "previous": list(previous), **name._asdict()})
     body = (_LENGTH.pack(len(head)), head, *(piece for pieces in offsets.values() for piece in pieces))
     return envelope.header_of(PART_MAGIC, VERSION, body), *body
 
@@ -143,8 +150,7 @@ def decode_part(name: PointName, data: bytes) -> Part:
     """Decode a part of the point `name`. Raises FormatError or its subclass UnsupportedVersion."""
     body = envelope.unseal(PART_MAGIC, VERSION, data)
     try:
-        position = _LENGTH.size + _LENGTH.unpack_from(body)[0]
-        fields = orjson.loads(body[_LENGTH.size : position])
+        fields, position = _head_of(body)
         cuts = {
             (envelope.uuid(topic_id, "topic id"), envelope.number(index, "partition")): _cut_of(*row)
             for topic_id, rows in fields["cuts"].items()
@@ -160,6 +166,12 @@ def decode_part(name: PointName, data: bytes) -> Part:
     except _MALFORMED as error:
         raise FormatError(f"SLRA: {error!r}") from error
     return Part(cuts, offsets)
+
+
+def _head_of(body: bytes | memoryview) -> tuple[dict[str, Any], int]:
+    """Return the JSON fields of a part, and the position after them."""
+    position = _LENGTH.size + _LENGTH.unpack_from(body)[0]
+    return orjson.loads(body[_LENGTH.size : position]), position
 
 
 def _cut_of(end_offset: int, manifest: Sequence[int], transactions: Sequence[Sequence[int]]) -> Cut:
@@ -181,13 +193,14 @@ def _numbers(*values: object) -> tuple[int, ...]:
 async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | None:
     """Return a cluster's highest point, or None if it has none.
 
-    Raises FormatError with the key if it is unreadable. There is no fallback to a lower point, because its objects may be
+    Raises FormatError if it is unreadable or lost. There is no fallback to a lower point, because its objects may be
     deleted. Also raises Rejected, Unavailable.
     """
     found = await load_newest(
         store, points_prefix(cluster_id), lambda key: parse_point_key(key) if key.endswith(".point") else None
     )
     if found is None:
+        await _check_no_point_is_lost(store, cluster_id)
         return None
     name, key, data = found
     try:
@@ -197,6 +210,21 @@ async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | Non
     except FormatError as error:
         raise type(error)(f"{key}: {error}") from error
     return point
+
+
+async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
+    """Raise FormatError if there is no point although a part names one."""
+    prefix = points_prefix(cluster_id)
+    keys = [info.key async for info in store.list(prefix) if parse_point_key(info.key)]
+    if not keys or any(key.endswith(".point") for key in keys):
+        return
+    try:
+        fields, _ = _head_of(envelope.unseal(PART_MAGIC, VERSION, await store.get(keys[0])))
+        follows_a_point = any(fields["previous"])
+    except (NoSuchObject, FormatError, *_MALFORMED):
+        return  # An unreadable leftover proves nothing.
+    if follows_a_point:
+        raise FormatError(f"the .point object is missing from {prefix}, where {keys[0]} remains")
 
 
 async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part:

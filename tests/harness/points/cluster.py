@@ -36,11 +36,11 @@ COMPACTED = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0", **SM
 class Failing:
     """A fault plan that fails the writes of the keys which contain a text."""
 
-    def __init__(self, text):
-        self._text = text
+    def __init__(self, text, kind=Kind.UNAVAILABLE):
+        self._text, self._kind = text, kind
 
     def draw(self, operation, key):
-        return Fault(Kind.UNAVAILABLE) if operation == "put" and self._text in key else None
+        return Fault(self._kind) if operation == "put" and self._text in key else None
 
 
 class Source:

@@ -50,6 +50,7 @@ class _Attempt:
 
     def __init__(self, request: Request, partitions: PartitionCuts) -> None:
         self.name = request.name
+        self.previous = request.stored
         self.interval_s = request.interval_ms / 1000
         self.step = Step.PREPARE
         self.partitions = partitions
@@ -214,7 +215,7 @@ class Participant:
             await put_verified(
                 self._tiering.store,
                 key_in_bucket,
-                encode_part(attempt.name, attempt.partitions.covered, snapshots),
+                encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots),
             )
         except ObjectStoreError as error:
             return f"it cannot write to the bucket: {error}"

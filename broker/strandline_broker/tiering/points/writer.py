@@ -35,7 +35,7 @@ from strandline_broker.tiering.points.attempt import Attempt, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import PointName
-from strandline_tiered.object_store import ObjectStoreError, put_verified
+from strandline_tiered.object_store import ObjectStoreError, Rejected, put_verified
 from strandline_tiered.restore_point import (
     OPTED_OUT,
     Point,
@@ -276,7 +276,13 @@ class PointWriter:
         """Store a point that covers nothing, and only then let the brokers delete without waiting."""
         name = self._next_name(epoch)
         await self._load_previous(name)
-        await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
+        try:
+            await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
+        except Rejected:
+            if self.interval_ms:
+                raise
+            # Turning points off must end the wait of flushes and deletions even if the bucket denies this write.
+            await collect_points(self._tiering.store, self._tiering.cluster_id, name)
         await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
         logger.warning("the restore point is withdrawn, because %s", reason)
         await self._collect(name)
