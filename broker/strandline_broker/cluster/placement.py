@@ -5,6 +5,8 @@ first in-sync replica, so the second replica is the leader's *successor*. Each b
 brokers, so that they share its load if it fails. The functions are pure and deterministic, so two concurrent controllers
 choose the same placement.
 
+In a large cluster, all of this happens within one group of brokers for each slice (`broker_groups`).
+
 Users can place new partitions themselves, like Kafka's manual assignment, with an annotation on the Topic:
 
     strandline.io/replica-assignment: '{"0":[1,2],"1":[2,0]}'
@@ -20,8 +22,10 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from strandline_broker.cluster.broker_groups import GROUP_SIZE, choose_group, uses_groups
 from strandline_broker.cluster.model import (
     NO_LEADER,
+    SLICE_SIZE,
     BrokerIdentity,
     PartitionSet,
     PartitionState,
@@ -131,6 +135,7 @@ def assign(
     brokers: Sequence[BrokerIdentity],
     *,
     load: Load | None = None,
+    near: Collection[int] = (),
     first_leader_epoch: int = 0,
     recovering: bool = False,
 ) -> list[PartitionState]:
@@ -142,7 +147,7 @@ def assign(
     replica.
     """
     by_id = {broker.broker_id: broker for broker in brokers}
-    placements = assign_replicas(partition_count, replication_factor, brokers, load=load)
+    placements = assign_replicas(partition_count, replication_factor, brokers, load=load, near=near)
     return [
         new_partition(replicas, by_id, first_leader_epoch, recovering=recovering) for replicas in placements
     ]
@@ -177,11 +182,14 @@ def assign_replicas(
     brokers: Sequence[BrokerIdentity],
     *,
     load: Load | None = None,
+    near: Collection[int] = (),
 ) -> list[tuple[int, ...]]:
     """Return the replicas of each new partition, with the preferred leader first.
 
     Each partition uses as many racks and nodes as possible. Within that constraint, brokers with the fewest replicas come
     first. Brokers that already share many partitions are kept apart, so that a failed broker's leaderships spread widely.
+    `near` are the brokers of the slice that the partitions are added to.
+
     Raises NotEnoughBrokers, and ValueError for a factor below one.
     """
     if replication_factor < 1:
@@ -189,8 +197,50 @@ def assign_replicas(
     if replication_factor > len(brokers):
         raise NotEnoughBrokers(f"replication factor {replication_factor} exceeds the {len(brokers)} brokers")
     domains = Domains(brokers)
-    broker_ids = sorted(broker.broker_id for broker in brokers)
     placed = load.copy() if load is not None else Load()
+    if not uses_groups(len(brokers)):
+        broker_ids = sorted(broker.broker_id for broker in brokers)
+        return _assign_among(broker_ids, partition_count, replication_factor, domains, placed)
+    result: list[tuple[int, ...]] = []
+    while len(result) < partition_count:
+        group = _group_or_all(brokers, replication_factor, domains, placed, near)
+        count = min(SLICE_SIZE, partition_count - len(result))
+        assigned = _assign_among(group, count, replication_factor, domains, placed.copy())
+        result += assigned
+        for replicas in assigned:
+            placed.count(replicas)
+    return result
+
+
+def _group_or_all(
+    brokers: Sequence[BrokerIdentity], factor: int, domains: Domains, load: Load, near: Collection[int]
+) -> list[int]:
+    """Return the brokers for one slice: a group, or all brokers if they separate replicas better than that group."""
+    everyone = sorted(broker.broker_id for broker in brokers)
+    if factor > GROUP_SIZE:
+        return everyone
+    group = choose_group(brokers, load.replicas, near)
+    return everyone if _crowding(everyone, factor, domains) < _crowding(group, factor, domains) else group
+
+
+def _crowding(broker_ids: Sequence[int], factor: int, domains: Domains) -> list[tuple[int, int]]:
+    """Return the `Domains.sharing` of each replica of one partition that is spread over these brokers."""
+    chosen: list[int] = []
+    crowding = []
+    for _ in range(factor):
+        sharing = domains.sharing(chosen)
+        shared, best = min(
+            (sharing(broker_id), broker_id) for broker_id in broker_ids if broker_id not in chosen
+        )
+        chosen.append(best)
+        crowding.append(shared)
+    return crowding
+
+
+def _assign_among(
+    broker_ids: Sequence[int], partition_count: int, replication_factor: int, domains: Domains, placed: Load
+) -> list[tuple[int, ...]]:
+    """Place partitions on these brokers, as `assign_replicas` describes. Uses `placed` as scratch space."""
     successions = placed.successions.copy()
     together: Counter[tuple[int, int]] = Counter()
     result = []
@@ -320,7 +370,8 @@ def with_factor(
     """Return a partition's replicas for a new replication factor, with the preferred leader first.
 
     `brokers` are the brokers that may receive replicas. New replicas go to unused racks and nodes first, then to the
-    brokers with the fewest replicas. A new replica becomes the preferred leader if that improves the leader balance.
+    partition's group, then to the brokers with the fewest replicas. A new replica becomes the preferred leader if that
+    improves the leader balance.
 
     Out-of-sync replicas are removed first, then those on brokers that may not receive replicas, because these may be about
     to leave. After that the preferred leader is kept, and replicas that share a node or rack are removed before those on
@@ -333,12 +384,14 @@ def with_factor(
     domains = Domains(brokers)
     eligible = sorted(broker.broker_id for broker in brokers)
     result = list(replicas)
+    is_grouped = len(result) < factor and uses_groups(len(brokers))
+    group = choose_group(brokers, load.replicas, replicas) if is_grouped else ()
     while len(result) < factor:
         others = [broker_id for broker_id in eligible if broker_id not in result]
         if not others:
             raise NotEnoughBrokers(f"replication factor {factor} exceeds the {len(brokers)} brokers")
         sharing = domains.sharing(result)
-        result.append(min(others, key=lambda b: (sharing(b), load.replicas[b], b)))
+        result.append(min(others, key=lambda b: (sharing(b), b not in group, load.replicas[b], b)))
     added = result[len(replicas) :]
     least_loaded = min(added, key=lambda b: load.leaders[b], default=None)
     if least_loaded is not None and load.leaders[least_loaded] + 1 < load.leaders[result[0]]:

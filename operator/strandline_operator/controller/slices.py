@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -64,15 +64,15 @@ class Placer:
         stored = self._world.inventory.usage.get(tenant.namespace, Usage())
         return self.tenant_usage.get(tenant.namespace, stored)
 
-    def place(self, partition_count: int, factor: int) -> list[PartitionState]:
-        """Return the initial states of new partitions. Raises NotEnoughBrokers."""
-        states = placement.assign(partition_count, factor, self._world.usable, load=self.load)
+    def place(self, partition_count: int, factor: int, near: Collection[int] = ()) -> list[PartitionState]:
+        """Return the initial states of new partitions for a slice on the brokers `near`. Raises NotEnoughBrokers."""
+        states = placement.assign(partition_count, factor, self._world.usable, load=self.load, near=near)
         for state in states:
             self.load.count(state.replicas)
         return states
 
     def place_chosen(
-        self, numbers: range, factor: int, chosen: Mapping[int, tuple[int, ...]]
+        self, numbers: range, factor: int, chosen: Mapping[int, tuple[int, ...]], near: Collection[int] = ()
     ) -> list[PartitionState]:
         """Return the initial states of new partitions, using the user's assignment. Raises NotEnoughBrokers.
 
@@ -92,7 +92,7 @@ class Placer:
         }
         for state in fixed.values():
             self.load.count(state.replicas)
-        others = iter(self.place(len(numbers) - len(fixed), factor))
+        others = iter(self.place(len(numbers) - len(fixed), factor, near))
         return [fixed[number] if number in fixed else next(others) for number in numbers]
 
     def add_replicas(self, replicas: tuple[int, ...], factor: int) -> tuple[int, ...]:
@@ -149,7 +149,8 @@ def place(
             break
         first = slice_index * SLICE_SIZE + (len(existing.partitions) if existing is not None else 0)
         numbers = range(first, slice_index * SLICE_SIZE + size)
-        states = placer.place_chosen(numbers, factor, chosen)
+        near = {b for state in existing.partitions for b in state.replicas} if existing is not None else ()
+        states = placer.place_chosen(numbers, factor, chosen, near)
         if existing is None:
             actions.append(
                 create_slice(world, topic.topic_name, topic_id, slice_index, config, states, owner)
