@@ -12,11 +12,12 @@ operator has its own store instance. The contract maps to the API as follows:
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import AsyncGenerator, Sequence
-from typing import Any, Final
+from collections.abc import AsyncGenerator, Callable, Sequence
+from typing import Final, TypeVar
 
 from strandline_broker.cluster import kubernetes_api as objects
 from strandline_broker.cluster import object_rules
@@ -30,7 +31,7 @@ from strandline_broker.cluster.kubernetes_api import (
     event_of,
     watch_error,
 )
-from strandline_broker.cluster.model import LEASE, Object, is_object_name
+from strandline_broker.cluster.model import LEASE, PARTITION_SET, SLICE_SIZE, Object, is_object_name
 from strandline_broker.cluster.store import (
     AlreadyExists,
     Conflict,
@@ -47,10 +48,15 @@ from strandline_broker.cluster.store import (
 
 logger = logging.getLogger(__name__)
 
-Objects = list[Object]  # inside the class, `list` is a method
+_Item = TypeVar("_Item")
+_List = list  # inside the class, `list` is a method
 
-# Objects per list page. A PartitionSet of 100 partitions is 30 KiB, and parsing a page blocks the event loop.
+# Objects per list page.
 _PAGE: Final = 100
+# Parsing a page blocks the event loop, so a page of PartitionSets should have about this many partitions (300 KiB).
+_PAGE_PARTITIONS: Final = 1_000
+# Objects that are converted before other tasks get a turn.
+_CONVERSIONS_PER_STEP: Final = 4
 # Generous, because the API server may read the whole page from etcd.
 _PAGE_TIMEOUT_S: Final = 30.0
 # Attempts for a list whose continue token expired, and for a delete whose object changed concurrently.
@@ -88,19 +94,27 @@ class KubernetesStore:
 
     async def list(self, kind: str, label: Label | None = None) -> tuple[list[Object], str]:
         """See `ClusterStore.list`."""
+        return await self.list_converted(kind, lambda obj: obj, label)
+
+    async def list_converted(
+        self, kind: str, convert: Callable[[Object], _Item], label: Label | None = None
+    ) -> tuple[_List[_Item], str]:
+        """See `PagedStore.list_converted`."""
         object_rules.check_kind(kind)
         for _ in range(_ATTEMPTS):
             try:
-                return await self._list_pages(kind, label)
+                return await self._list_pages(kind, convert, label)
             except ApiRejection as rejection:
                 if not rejection.history_expired:
                     raise Unavailable(f"{kind} cannot be listed: {rejection}") from None
                 logger.info("restarting the list of %s because its continue token expired", kind)
         raise Unavailable(f"the list of {kind} expired {_ATTEMPTS} times before its end")
 
-    async def _list_pages(self, kind: str, label: Label | None) -> tuple[Objects, str]:
-        found: Objects = []
-        query = {"limit": str(_PAGE), **objects.selector(kind)}
+    async def _list_pages(
+        self, kind: str, convert: Callable[[Object], _Item], label: Label | None
+    ) -> tuple[_List[_Item], str]:
+        found: dict[str, _Item] = {}
+        query = {"limit": str(_page_size(kind, ())), **objects.selector(kind)}
         if label is not None:
             wanted = "=".join(label)
             query["labelSelector"] = (
@@ -113,13 +127,16 @@ class KubernetesStore:
                 query=query,
                 timeout_s=_PAGE_TIMEOUT_S,
             )
-            found += (objects.received(kind, obj) for obj in page["items"])
+            for count, obj in enumerate(page["items"]):
+                if count % _CONVERSIONS_PER_STEP == 0:
+                    await asyncio.sleep(0)
+                found[obj["metadata"]["name"]] = convert(objects.received(kind, obj))
             # All pages show the state at one version.
             version: str = page["metadata"]["resourceVersion"]
             continuation = page["metadata"].get("continue")
             if not continuation:
-                return sorted(found, key=_name), version
-            query["continue"] = continuation
+                return [found[name] for name in sorted(found)], version
+            query |= {"continue": continuation, "limit": str(_page_size(kind, page["items"]))}
 
     async def watch(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
         """See `ClusterStore.watch`.
@@ -258,6 +275,9 @@ def _check_pointers(tests: Sequence[Test]) -> None:
         raise Invalid(str(error)) from error
 
 
-def _name(obj: dict[str, Any]) -> str:
-    name: str = obj["metadata"]["name"]
-    return name
+def _page_size(kind: str, previous: Sequence[Object]) -> int:
+    """Return the number of objects to request, assuming that they are as large as those of the previous page."""
+    if kind != PARTITION_SET:
+        return _PAGE
+    sizes = [len((obj.get("spec") or {}).get("partitions") or ()) for obj in previous]
+    return max(1, min(_PAGE, _PAGE_PARTITIONS // max(1, max(sizes, default=SLICE_SIZE))))

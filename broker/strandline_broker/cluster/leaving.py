@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline_broker.cluster.lazy_partitions import may_list
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -42,7 +44,10 @@ def retirement_round(
     """
     entry = state.leaving.get(broker_id) if state is not None else None
     if entry is None or any(
-        names(partition, broker_id) for part in partition_sets for partition in part.partitions
+        names(partition, broker_id)
+        for part in partition_sets
+        if may_list(part, broker_id)
+        for partition in part.partitions
     ):
         return 0
     return entry.round

@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import Object
@@ -198,6 +198,20 @@ class ClusterStore(Protocol):
 
     async def close(self) -> None:
         """Release connections and threads, and end running watches. Later calls raise Unavailable."""
+        ...
+
+
+@runtime_checkable
+class PagedStore(Protocol):
+    """A `ClusterStore` that receives its lists in pages."""
+
+    async def list_converted(
+        self, kind: str, convert: Callable[[Object], _Result]
+    ) -> tuple[list[_Result], str]:
+        """Like `ClusterStore.list`, but convert each object on arrival, and let other tasks run in between.
+
+        The objects are never all in memory. A list may restart, so `convert` must have no effects.
+        """
         ...
 
 

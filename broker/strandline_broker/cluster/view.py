@@ -4,7 +4,8 @@
 copy. It uses no I/O and no clock, so tests can feed it directly.
 
 `ClusterView` keeps the cache current with list and watch. It relists when the history has expired, after every failure, and
-periodically. While the store is unavailable, the view keeps the last known state (invariant 3).
+periodically. In a large cluster, `WatchProbe` postpones the periodic list of PartitionSets. While the store is unavailable,
+the view keeps the last known state (invariant 3).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import random
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -27,6 +29,8 @@ import orjson
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.cluster_settings import count_replicas
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.lazy_partitions import may_list, read_slice
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -54,7 +58,8 @@ from strandline_broker.cluster.model import (
     User,
     lowest_format_version,
 )
-from strandline_broker.cluster.store import ClusterStore, Event, EventType, Gone, Unavailable
+from strandline_broker.cluster.store import ClusterStore, Event, EventType, Gone, PagedStore, Unavailable
+from strandline_broker.cluster.watch_probe import WatchProbe
 
 logger = logging.getLogger(__name__)
 
@@ -121,13 +126,24 @@ _OPTIONAL_KINDS: Final = frozenset({REBALANCE, ACCESS_RULES})
 # A watch that lasted at least this long is considered to have started successfully.
 _SHORT_WATCH_S: Final = 10.0
 
+LARGE_SLICE_COUNT: Final = 50
+"""From this many slices, a list is expensive enough to be avoided and spread out."""
+# The probe postpones a list by at most this many intervals (six hours). A store that was restored from a backup without
+# any failed request could otherwise differ from the view permanently.
+_MAX_POSTPONED_INTERVALS: Final = 72
+# Time for each slice of a list, which an API server that reads from etcd needs under load.
+_LIST_S_PER_SLICE: Final = 0.03
+# Lists that all brokers start for one reason are spread over this time for each broker and slice, up to a limit.
+_SPREAD_S_PER_SLICE: Final = 0.0003
+_MAX_SPREAD_S: Final = 30.0
+
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Change:
     """An object was created (`old` is None), changed, or deleted (`new` is None).
 
-    `substantial` is False if only a status or a Lease's renewal time differs. A deleted PartitionSet does not authorize
-    deleting data. See `ClusterState.purged_topic_ids`.
+    `substantial` is False if only a status, a Lease's renewal time or the watch probe differs. A deleted PartitionSet does
+    not authorize deleting data. See `ClusterState.purged_topic_ids`.
     """
 
     kind: str
@@ -144,6 +160,15 @@ class Changed(NamedTuple):
     kind: str
     name: str
     topics: frozenset[str]
+
+
+class _Parsed(NamedTuple):
+    """A stored object. `value` is the error if the object is malformed. `encoded` is empty unless the kind is saved."""
+
+    name: str
+    uid: str
+    value: Typed | Exception
+    encoded: bytes
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -186,17 +211,26 @@ class TopicView:
         for part in self.slices:
             yield from enumerate(part.partitions, part.first_partition)
 
+    def partitions_on(self, broker_id: int) -> Iterator[tuple[int, PartitionState]]:
+        """Yield (number, state) of the partitions that have a replica on a broker. Lazy slices are skipped unparsed."""
+        for part in self.slices:
+            if may_list(part, broker_id):
+                for index, state in enumerate(part.partitions, part.first_partition):
+                    if broker_id in state.replicas:
+                        yield index, state
+
 
 class ClusterCache:
     """The newest known objects of one cluster.
 
     `version` increases with every substantial change of a kind that brokers act on. A caller that caches derived data
     compares versions and calls `changed_since` to find out what to rebuild. Lookups return a topic only if its slice 0
-    exists and it is not being deleted.
+    exists and it is not being deleted. With a `broker_id`, the slices that do not list that broker are parsed lazily.
     """
 
-    def __init__(self, cluster: str) -> None:
+    def __init__(self, cluster: str, broker_id: int | None = None) -> None:
         self.cluster_name = cluster
+        self._broker_id = broker_id
         self.version = 0
         # Recent changes by kind and name, in version order, and the newest version that was evicted from them.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
@@ -205,9 +239,9 @@ class ClusterCache:
         # Kinds for which a complete list was loaded, from the store or from the on-disk copy.
         self._listed: set[str] = set()
         # Encoded objects for the on-disk copy. JSON needs less memory than parsed objects and can be written directly.
-        self._encoded: dict[str, dict[str, orjson.Fragment]] = {kind: {} for kind in _SAVED_KINDS}
+        self._encoded: dict[str, dict[str, bytes]] = {kind: {} for kind in _SAVED_KINDS}
         # The last Cluster that was seen, parsed and encoded. It outlives the object's deletion.
-        self._last_cluster: tuple[Cluster, orjson.Fragment] | None = None
+        self._last_cluster: tuple[Cluster, bytes] | None = None
         # UIDs of the objects whose current version cannot be parsed, by kind and name.
         self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}
         self._leases: dict[int, BrokerLease] = {}
@@ -256,6 +290,17 @@ class ClusterCache:
     def format_version(self) -> int:
         """The highest format version that every broker supports, including brokers that are down."""
         return lowest_format_version(self._leases.values())
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the cluster has at least `LARGE_SLICE_COUNT` slices."""
+        return len(self._objects[PARTITION_SET]) >= LARGE_SLICE_COUNT
+
+    @property
+    def probed_slice(self) -> PartitionSet | None:
+        """The slice for `WatchProbe`, or None if it is missing or the cluster is small enough to list."""
+        topic = self._by_name.get(CONSUMER_OFFSETS) if self.is_large else None
+        return topic.slices[0] if topic is not None else None
 
     @property
     def topics(self) -> Mapping[str, TopicView]:
@@ -341,13 +386,16 @@ class ClusterCache:
 
     def replace(self, kind: str, objects: Iterable[Object]) -> list[Change]:
         """Replace all objects of a kind with a complete list, and return the changes."""
+        return self._replace(kind, (self._parse(kind, obj) for obj in objects))
+
+    def _replace(self, kind: str, objects: Iterable[_Parsed]) -> list[Change]:
         changes = []
         seen = set()
         self._listed.add(kind)
         self._malformed[kind].clear()
-        for obj in objects:
-            seen.add(obj["metadata"]["name"])
-            change = self._put(kind, obj)
+        for parsed in objects:
+            seen.add(parsed.name)
+            change = self._put(kind, parsed)
             if change is not None:
                 changes.append(change)
         for name in [name for name in self._objects[kind] if name not in seen]:
@@ -362,27 +410,41 @@ class ClusterCache:
         """Apply one watch event and return the resulting change, if any."""
         if event.type is EventType.DELETED:
             return self._remove(kind, event.object["metadata"]["name"])
-        return self._put(kind, event.object)
+        return self._put(kind, self._parse(kind, event.object))
 
-    def _put(self, kind: str, obj: Object) -> Change | None:
-        name = obj["metadata"]["name"]
+    def _parse(self, kind: str, obj: Object) -> _Parsed:
+        """Parse an object without storing it. An unchanged slice is not parsed again."""
+        name, encoded = obj["metadata"]["name"], b""
+        value: Typed | Exception
         try:
-            new: Typed = _PARSERS.get(kind, Resource.from_object)(obj)
+            encoded = _encode(obj) if kind in self._encoded else b""
+            if kind == PARTITION_SET and encoded == self._encoded[kind].get(name):
+                value, encoded = self._objects[kind][name], self._encoded[kind][name]
+            elif kind == PARTITION_SET and self._broker_id is not None:
+                value = read_slice(obj, encoded, self._broker_id)
+            else:
+                value = _PARSERS.get(kind, Resource.from_object)(obj)
         except MALFORMED as error:
+            value = error
+        return _Parsed(name, obj["metadata"].get("uid", ""), value, encoded)
+
+    def _put(self, kind: str, parsed: _Parsed) -> Change | None:
+        name, uid, new, encoded = parsed
+        if isinstance(new, Exception):
             # Keep the last valid version, so that one malformed object does not remove a topic or a broker.
-            logger.error("%s %s cannot be read and is ignored: %r", kind, name, error)
-            self._malformed[kind][name] = obj["metadata"].get("uid", "")
+            logger.error("%s %s cannot be read and is ignored: %r", kind, name, new)
+            self._malformed[kind][name] = uid
             return None
         self._malformed[kind].pop(name, None)
         if _cluster_of(new) != self.cluster_name:
             # The object belongs to another cluster. Remove it in case it used to belong to this one.
             return self._remove(kind, name)
         old = self._objects[kind].get(name)
-        if old is not None and old == new:
+        if old is new or old == new:
             return None
         self._objects[kind][name] = new
         if kind in self._encoded:
-            self._encoded[kind][name] = _encode(obj)
+            self._encoded[kind][name] = encoded
         if isinstance(new, Cluster):
             self._last_cluster = new, self._encoded[kind][name]
         change = Change(kind, name, old, new, old is None or not _is_equivalent(old, new))
@@ -485,7 +547,7 @@ class ClusterCache:
     def to_bytes(self) -> bytes:
         """Serialize, with a checksum, everything that a broker needs to keep serving without the store (invariant 3)."""
         objects = {
-            kind: list(encoded.values())
+            kind: list(map(orjson.Fragment, encoded.values()))
             for kind, encoded in self._encoded.items()
             if kind != ACCESS_RULES or kind in self._listed
         }
@@ -501,7 +563,7 @@ class ClusterCache:
             if encoded is None:
                 gone.setdefault(kind, []).append(name)
             else:
-                objects.setdefault(kind, []).append(encoded)
+                objects.setdefault(kind, []).append(orjson.Fragment(encoded))
         line = orjson.dumps({"objects": objects, "gone": gone, **self._deleted_cluster()})
         return b"\n%08x %s" % (zlib.crc32(line), line)
 
@@ -509,7 +571,7 @@ class ClusterCache:
         """Return the field that saves the last version of a deleted Cluster. Older brokers ignore the field."""
         if self.cluster is not None or self._last_cluster is None:
             return {}
-        return {_DELETED_CLUSTER: self._last_cluster[1]}
+        return {_DELETED_CLUSTER: orjson.Fragment(self._last_cluster[1])}
 
     def _load_deleted_cluster(self, saved: Mapping[str, Any]) -> None:
         if self.cluster is None:
@@ -543,17 +605,17 @@ class ClusterCache:
     def _apply_appended(self, saved: Mapping[str, Any]) -> Iterator[Change]:
         for kind, objects in saved["objects"].items():
             self._listed.add(kind)
-            yield from filter(None, (self._put(kind, obj) for obj in objects))
+            yield from filter(None, (self._put(kind, self._parse(kind, obj)) for obj in objects))
         for kind, names in saved["gone"].items():
             yield from filter(None, (self._remove(kind, name) for name in names))
         self._load_deleted_cluster(saved)
 
 
-def _encode(obj: Object) -> orjson.Fragment:
+def _encode(obj: Object) -> bytes:
     """Encode an object as JSON without its `managedFields`."""
     metadata = {key: value for key, value in obj["metadata"].items() if key != "managedFields"}
     # Copy the bytes, because orjson's result retains its whole oversized buffer.
-    return orjson.Fragment(bytes(memoryview(orjson.dumps({**obj, "metadata": metadata}))))
+    return bytes(memoryview(orjson.dumps({**obj, "metadata": metadata})))
 
 
 def _cluster_of(value: Typed) -> str:
@@ -568,12 +630,23 @@ def _is_equivalent(old: Typed, new: Typed) -> bool:
     ):
         meta = dataclasses.replace(old.meta, resource_version=new.meta.resource_version)
         return dataclasses.replace(old, meta=meta, status=new.status) == new
+    if isinstance(old, PartitionSet) and old.topic_name == CONSUMER_OFFSETS:  # the watch probe changes it
+        return dataclasses.replace(old, resource_version=new.resource_version) == new
     if isinstance(old, Rebalance) and isinstance(new, Rebalance):
         return (old.mode, old.plan is None, old.ended) == (new.mode, new.plan is None, new.ended)
     return False
 
 
 ChangeCallback = Callable[[Change], None]
+
+
+@dataclasses.dataclass(slots=True)
+class _ListSchedule:
+    """When a kind was listed and when its next list is due, in event-loop time, and its jittered interval."""
+
+    listed_at: float
+    due_at: float
+    interval_s: float
 
 
 class ClusterView(ClusterCache):
@@ -591,8 +664,9 @@ class ClusterView(ClusterCache):
         kinds: Iterable[str] = BROKER_KINDS,
         rng: random.Random | None = None,
         relist_interval_s: float = 300.0,
+        broker_id: int | None = None,
     ) -> None:
-        super().__init__(cluster)
+        super().__init__(cluster, broker_id)
         self._store = store
         self._kinds = tuple(kinds)
         assert all(kind in KINDS for kind in self._kinds)
@@ -611,6 +685,8 @@ class ClusterView(ClusterCache):
         self._done = dict.fromkeys(self._kinds, 0)
         self._wanted = dict.fromkeys(self._kinds, 0)
         self._watches: dict[str, asyncio.Timeout] = {}
+        self._schedules: dict[str, _ListSchedule] = {}
+        self.probe = WatchProbe(self, store, self._rng)
         # Event-loop time at which each broker's Lease was seen to change, by broker id.
         self._lease_changed_at: dict[int, float] = {}
 
@@ -620,6 +696,8 @@ class ClusterView(ClusterCache):
             async with asyncio.TaskGroup() as group:
                 for kind in self._kinds:
                     group.create_task(self._follow(kind), name=f"cluster-view-{kind}")
+                if PARTITION_SET in self._kinds:
+                    group.create_task(self.probe.run(), name="cluster-view-probe")
         finally:
             self._fresh.clear()
             self.fresh_since = None
@@ -663,6 +741,40 @@ class ClusterView(ClusterCache):
         await self.wait_until(lambda view: view.fresh_since is None or view._done[kind] >= wanted)
         return self._done[kind] >= wanted
 
+    def report_current(self, kind: str, as_of: float) -> None:
+        """Postpone the periodic list of a kind, whose watch has delivered all changes before the loop time `as_of`."""
+        if (schedule := self._schedules.get(kind)) is not None:
+            latest = schedule.listed_at + _MAX_POSTPONED_INTERVALS * schedule.interval_s
+            self._schedule_list(kind, max(schedule.due_at, min(as_of + schedule.interval_s, latest)))
+
+    def report_stalled(self, kind: str, as_of: float) -> None:
+        """List a kind whose watch lacked a change at the event-loop time `as_of`, unless a list has ended since."""
+        if (schedule := self._schedules.get(kind)) is not None and schedule.listed_at < as_of:
+            logger.warning("the watch of %s objects has stalled; listing them", kind)
+            self._schedule_list(kind, asyncio.get_running_loop().time())
+
+    def _schedule_list(self, kind: str, due_at: float) -> None:
+        self._schedules[kind].due_at = due_at
+        watch = self._watches.get(kind)
+        if watch is not None and not watch.expired() and not self._outdated(kind):
+            watch.reschedule(due_at)
+
+    @property
+    def list_allowance_s(self) -> float:
+        """The time to add to a timeout around `refresh` of the PartitionSets, because a large list takes longer."""
+        return len(self._objects[PARTITION_SET]) * _LIST_S_PER_SLICE if self.is_large else 0.0
+
+    async def wait_for_turn_to_list(self) -> None:
+        """Wait for a random time before a list of PartitionSets that all brokers of a large cluster may start at once.
+
+        The lists would otherwise delay Lease renewals in the API server. A call of `refresh` ends the wait.
+        """
+        if self._broker_id is not None and self.is_large:
+            spread_s = len(self._leases) * len(self._objects[PARTITION_SET]) * _SPREAD_S_PER_SLICE
+            delay_s = self._rng.uniform(0.0, min(spread_s, _MAX_SPREAD_S))
+            with contextlib.suppress(TimeoutError):
+                await self.wait_until(lambda view: view._outdated(PARTITION_SET), delay_s)
+
     def stale_brokers(self) -> frozenset[int]:
         """Return the brokers whose Leases have not changed for a Lease duration, by this process's clock.
 
@@ -690,8 +802,8 @@ class ClusterView(ClusterCache):
                 if version is None or self._outdated(kind):
                     self._begun[kind] += 1
                     number = self._begun[kind]
-                    objects, version = await self._store.list(kind)
-                    self._deliver(self.replace(kind, objects))
+                    self._schedules.pop(kind, None)
+                    version = await self._list(kind)
                     self._done[kind] = number
                     self._mark_fresh(kind)
                     if self._outdated(kind):
@@ -703,10 +815,14 @@ class ClusterView(ClusterCache):
                 version = resume
             except Gone:
                 version, idle = None, True
+                if kind == PARTITION_SET:
+                    await self.wait_for_turn_to_list()
             except Unavailable as error:
                 version = None
                 self._mark_stale(kind, error)
                 await asyncio.sleep(max(backoff.next_s(), error.retry_after_s or 0.0))
+                if kind == PARTITION_SET:
+                    await self.wait_for_turn_to_list()
                 continue
             if idle:
                 # Back off, so that a watch that keeps ending immediately does not cause a busy loop.
@@ -715,13 +831,26 @@ class ClusterView(ClusterCache):
             else:
                 backoff.reset()
 
+    async def _list(self, kind: str) -> str:
+        """Apply a list in one step, so that no reader sees a part of it. Return the version to watch from."""
+        if kind == PARTITION_SET and isinstance(self._store, PagedStore):
+            parsed, version = await self._store.list_converted(kind, partial(self._parse, kind))
+            self._deliver(self._replace(kind, parsed))
+        else:
+            objects, version = await self._store.list(kind)
+            self._deliver(self.replace(kind, objects))
+        return version
+
     async def _watch(self, kind: str, version: str) -> str | None:
         """Apply the events after `version`. Return the version to resume from, or None if it is time to relist."""
         # Jitter, so that a fleet that started together does not list together.
         interval_s = self._relist_interval_s * self._rng.uniform(0.8, 1.2)
+        # A resumed watch keeps the schedule, because a watch that receives nothing may end before any list is due.
+        now = asyncio.get_running_loop().time()
+        schedule = self._schedules.setdefault(kind, _ListSchedule(now, now + interval_s, interval_s))
         try:
             async with (
-                asyncio.timeout(interval_s) as self._watches[kind],
+                asyncio.timeout_at(schedule.due_at) as self._watches[kind],
                 contextlib.aclosing(self._store.watch(kind, version)) as events,
             ):
                 async for event in events:
@@ -772,6 +901,8 @@ class ClusterView(ClusterCache):
                 self._lease_changed_at[change.new.broker_id] = asyncio.get_running_loop().time()
             elif isinstance(change.old, BrokerLease):
                 self._lease_changed_at.pop(change.old.broker_id, None)
+            elif isinstance(change.new, PartitionSet):
+                self.probe.note(change.new)
             for callback in tuple(self._callbacks):
                 try:
                     callback(change)

@@ -94,7 +94,7 @@ class OrphanAborter:
         if not suspects:
             return
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with asyncio.timeout(_TIMEOUT_S + self._view.list_allowance_s):
                 # Most suspects are ordinary transactions. The first round excludes them without listing the store.
                 suspects = await self._unknown(suspects)
                 if not suspects or not await self._view.refresh(PARTITION_SET):

@@ -260,11 +260,8 @@ class HttpServer:
         own = self._broker.own_ref
         processed = 0
         for topic in tuple(self._broker.view.topics.values()):
-            for index, state in topic.partitions():
-                wanted = own.broker_id in state.replicas and own.broker_id not in (
-                    *state.adding,
-                    *state.removing,
-                )
+            for index, state in topic.partitions_on(own.broker_id):
+                wanted = own.broker_id not in (*state.adding, *state.removing)
                 # An ISR entry with an earlier log generation does not count.
                 if wanted and own not in state.isr:
                     yield f"{topic.topic_name}-{index}: not in the in-sync replicas"

@@ -76,7 +76,7 @@ MAX_REBALANCES: Final = 10
 """Maximum number of Rebalances on the page, newest first."""
 MAX_PARTITIONS: Final = 1_000
 """Maximum number of partitions in a topic's details."""
-_SLICE = 1_000
+_SLICE = 200  # partitions per step of the event loop, which may have to be parsed
 _PIECE_BYTES = 1 << 16
 # Field of a partition in `/v1/topics/NAME` -> field in `/v1/partitions`.
 _OFFSET_FIELDS: Final = {
@@ -447,11 +447,10 @@ class Overview:
                                 "begun": transitions.is_moving(state),
                             }
                         )
+                processed += 1
+                if not processed % _SLICE:
+                    await asyncio.sleep(0)
             layout.topics.append({"name": name, "leaders": leaders, "short": short})
-            processed += len(leaders)
-            if processed >= _SLICE:
-                processed = 0
-                await asyncio.sleep(0)
         return layout
 
     def _body(self, shares: Mapping[int, Share]) -> dict[str, Any]:

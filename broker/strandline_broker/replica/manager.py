@@ -512,8 +512,8 @@ class ReplicaManager:
         partitions = {
             (topic.topic_id, index): (topic, index, state)
             for topic in topics
-            for index, state in topic.partitions()
-            if self._broker_id in state.replicas and not is_older((topic.topic_id, index), state)
+            for index, state in topic.partitions_on(self._broker_id)
+            if not is_older((topic.topic_id, index), state)
         }
         return _Assignment(topics, partitions)
 

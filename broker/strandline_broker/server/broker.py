@@ -168,7 +168,7 @@ class Broker:
         self._loop = asyncio.get_running_loop()
         self.disk_threads = DiskThreads(self._loop, threads)
         self.tasks = Tasks(self._loop, rng)
-        self.view = ClusterView(store, config.cluster_name, rng=rng)
+        self.view = ClusterView(store, config.cluster_name, rng=rng, broker_id=config.broker_id)
         self.audit = AuditLog(clock, config.broker_id)
         self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
         self.quotas = ClientQuotas(self.view, clock.monotonic)

@@ -76,7 +76,7 @@ class ProblemWatch:
             self._stranded = [
                 (topic.topic_id, index)
                 for topic in self._view.topics.values()
-                for index, state in topic.partitions()
+                for index, state in topic.partitions_on(self._broker_id)
                 if state.leader == self._broker_id
             ]
             for partition in self._stranded:

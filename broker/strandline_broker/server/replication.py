@@ -57,8 +57,8 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
     replicas = [
         is_available_without(state, own, live=live, min_isr=slice_.min_insync_replicas)
         for topic in view.topics.values()
-        for index, state in topic.partitions()
-        if own in state.replicas and (slice_ := topic.partition_set(index)) is not None
+        for index, state in topic.partitions_on(own)
+        if (slice_ := topic.partition_set(index)) is not None
     ]
     if not replicas:
         return view.state is None or view.state.spread_over is None
@@ -313,7 +313,7 @@ class Replication:
         followed = sum(
             own in removable_followers(state, live=live, min_isr=slice_.min_insync_replicas)
             for topic in self._view.topics.values()
-            for index, state in topic.partitions()
+            for index, state in topic.partitions_on(own)
             if (slice_ := topic.partition_set(index)) is not None
         )
         return led, followed

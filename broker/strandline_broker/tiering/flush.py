@@ -176,6 +176,7 @@ class FlushService:
             self._progress = FlushProgress(self._replicas, self._tiering, self._keeper, self._clock)
         if self._listed_for != (flush.id, flush.phase):
             # A stale view could omit a topic, or let a deposed leader report on a log that lacks committed records.
+            await self._view.wait_for_turn_to_list()
             await self._refresh(PARTITION_SET)
             self._listed_for, self._listed_at = (flush.id, flush.phase), self._clock.monotonic()
         own = self._assigned().get(self._lease_keeper.lease.broker_id, [])
@@ -256,7 +257,7 @@ class FlushService:
         for kind in kinds:
             is_fresh = False
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REFRESH_TIMEOUT_S):
+                async with asyncio.timeout(REFRESH_TIMEOUT_S + self._view.list_allowance_s):
                     is_fresh = await self._view.refresh(kind)
             if not is_fresh:
                 raise Unavailable(f"cannot list the objects of kind {kind}")

@@ -84,13 +84,16 @@ class MetadataPartition(NamedTuple):
 
 
 class MetadataTopic(NamedTuple):
-    """A topic. `name` is None only for an unknown id, and `topic_id` is all zeros only for an unknown name."""
+    """A topic. `name` is None only for an unknown id, and `topic_id` is all zeros only for an unknown name.
+
+    `partitions` may contain results of `encode_partition` for the version of the response.
+    """
 
     error_code: int
     name: str | None
     topic_id: bytes
     is_internal: bool
-    partitions: Sequence[MetadataPartition]
+    partitions: Sequence[MetadataPartition | bytes]
     authorized_operations: int = AUTHORIZED_OPERATIONS_OMITTED
 
 
@@ -216,7 +219,9 @@ def encode_topic(version: int, topic: MetadataTopic) -> bytes:
         if version >= 1:
             parts.append(_FLAG(topic.is_internal))
         parts.append(_count(version, len(topic.partitions)))
-        parts += [_encode_partition(version, partition) for partition in topic.partitions]
+        parts += [
+            row if isinstance(row, bytes) else encode_partition(version, row) for row in topic.partitions
+        ]
         if version >= 8:
             parts.append(INT32.pack(topic.authorized_operations))
         if flexible:
@@ -235,7 +240,8 @@ def _encode_broker(version: int, broker: MetadataBroker) -> bytes:
     return data + encode_nullable_string(rack) if version >= 1 else data
 
 
-def _encode_partition(version: int, partition: MetadataPartition) -> bytes:
+def encode_partition(version: int, partition: MetadataPartition) -> bytes:
+    """Encode one partition for `encode_topic`."""
     error_code, index, leader_id, leader_epoch, replicas, isr, offline = partition
     if version >= 7:
         head = _PARTITION_V7(error_code, index, leader_id, leader_epoch)

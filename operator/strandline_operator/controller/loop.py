@@ -49,6 +49,7 @@ from strandline_operator.controller.elections import (
 )
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
+from strandline_operator.controller.probe_writer import write_probes
 from strandline_operator.controller.rebalances import make_plan
 from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.tenant_watches import TenantWatches
@@ -259,6 +260,9 @@ class Controller:
                 group.create_task(self.view.run(), name="controller-view")
                 group.create_task(self._run_passes(), name="controller-loop")
                 group.create_task(self._plans.run(self._plan), name="controller-plans")
+                group.create_task(
+                    write_probes(self._store, self.view, self._now_ms), name="controller-probes"
+                )
         finally:
             stop_listening()
             await self._tenants.close()

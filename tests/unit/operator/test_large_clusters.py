@@ -24,6 +24,7 @@ from strandline_broker.cluster.model import (
     new_object,
     new_partition_set,
 )
+from strandline_operator.controller.actions import Priority
 from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.topic_sizes import TopicBytes
 from strandline_operator.controller.world import Inventory, World, group_sets
@@ -101,6 +102,30 @@ def test_one_partition_that_needs_a_leader_is_found_among_many() -> None:
     paths = [operation["path"] for operation in patch.operations]
     assert paths
     assert all(path.startswith("/spec/partitions/50") for path in paths)
+
+
+def test_the_loss_of_a_node_with_16_brokers_takes_one_write_for_each_slice_and_precedes_other_work() -> None:
+    brokers = tuple(BrokerIdentity(number, 5, f"i{number}", node=f"n{number // 16}") for number in range(48))
+    now, load, slices = world(6), placement.Load(), []
+    for number in range(8):
+        states = tuple(placement.assign(12, 3, brokers, load=load))
+        slices.append(
+            replace(
+                now.sets[0].head,
+                name=f"s{number}",
+                topic_id=UUID(int=number),
+                topic_name=f"t{number}",
+                partitions=states,
+            )
+        )
+        load.replace((), slices[-1:])
+    # The Topic has no slice, so its creation is due as well.
+    actions = decide(replace(now, sets=group_sets(slices, {}), live=brokers[16:], known_brokers=48)).actions
+    assert sorted(action.name for action in actions) == [part.name for part in slices]
+    for patch in actions:
+        assert patch.priority is Priority.ELECTION
+        changed = {operation["path"].split("/")[3] for operation in patch.operations}
+        assert changed == set(map(str, range(12))), "every partition had one replica on the node"
 
 
 def many(topics: int) -> Inventory:

@@ -10,7 +10,7 @@ always auto-create if the broker allows it; v6 LISTENER_NOT_FOUND; v8-10 cluster
 lookup by id (KIP-516); v13 top-level error code (KIP-1102).
 
 This is a frame handler. Each topic's encoded bytes are cached until the topic or a broker changes, so one change does not
-re-encode ten thousand partitions.
+re-encode ten thousand partitions. A request for many uncached partitions is finished in steps of the event loop.
 
 Topics are auto-created in the background, a limited number at a time. A Topic that the operator rejected returns
 INVALID_TOPIC_EXCEPTION until it is fixed, even if no Kafka client created it, because clients would retry
@@ -23,9 +23,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC, DESCRIBE_TOPIC, NOT_REQUESTED
@@ -51,6 +51,7 @@ from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, PartitionS
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.cluster.view import Changed, ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.net.connection import Pending
 from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.metadata import (
@@ -60,6 +61,7 @@ from strandline_broker.wire.metadata import (
     MetadataTopic,
     decode_metadata,
     encode_metadata_response,
+    encode_partition,
     encode_topic,
 )
 from strandline_broker.wire.primitives import NO_UUID, with_correlation_id
@@ -69,30 +71,6 @@ if TYPE_CHECKING:
     from strandline_broker.wire.apis import RequestHeader
 
 _FIRST_WITH_LISTENER_NOT_FOUND = 6
-
-
-def describe_topic(
-    view: ClusterCache,
-    topic: TopicView,
-    *,
-    version: int,
-    listener: str,
-    own_id: int = -1,
-    stale: frozenset[int] = frozenset(),
-    authorized_operations: int,
-) -> MetadataTopic:
-    """Return a topic with its partitions, leaders and replicas. See `offline_replicas` for `stale`."""
-    leases = view.leases
-    live = frozenset(broker_id for broker_id in leases if is_live(leases[broker_id]) or broker_id == own_id)
-    reachable = frozenset(broker_id for broker_id in live if listener in leases[broker_id].listeners)
-    partitions = []
-    for index, state in topic.partitions():
-        error, _, *rest = _describe_state(state, live, reachable, stale, version)
-        partitions.append(MetadataPartition._make((error, index, *rest)))
-    name = topic.topic_name
-    return MetadataTopic(
-        ErrorCode.NONE, name, topic.topic_id.bytes, is_internal(name), partitions, authorized_operations
-    )
 
 
 @lru_cache(
@@ -238,16 +216,33 @@ _FIRST_BY_ID = 12
 _MAX_CACHES = 256
 # Most topics that one request may auto-create. The client retries the rest.
 _MAX_CREATIONS = 100
+# Most partitions that are parsed and encoded in one step of the event loop.
+_PARTITIONS_PER_STEP = 250
+
+
+class _Deferred(NamedTuple):
+    """A topic that is still to be encoded, and its authorized operations field."""
+
+    topic: TopicView
+    allowed: int
+
+
+_Entry = bytes | _Deferred
 
 
 class _Cache:
     """Encoded bytes for one combination of version, listener and flags."""
 
-    __slots__ = ("brokers", "controller_id", "everything", "stale", "topics")
+    __slots__ = ("brokers", "controller_id", "everything", "live", "reachable", "stale", "topics")
 
-    def __init__(self, brokers: list[MetadataBroker], controller: int, stale: frozenset[int]) -> None:
-        self.brokers = brokers
-        self.controller_id = controller
+    def __init__(self, view: ClusterCache, listener: str, own_id: int, stale: frozenset[int]) -> None:
+        """See `offline_replicas` for `stale`."""
+        self.brokers = [MetadataBroker(*address) for address in live_brokers(view, listener, own_id)]
+        self.controller_id = controller_id(view, listener, own_id)
+        self.live = frozenset(
+            broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id
+        )
+        self.reachable = frozenset(broker.node_id for broker in self.brokers)
         self.stale = stale
         # By topic name, then by the authorized operations field.
         self.topics: dict[str, dict[int, bytes]] = {}
@@ -270,24 +265,60 @@ class MetadataHandler:
         self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
         self._view_version = -1
         self._stale: frozenset[int] = frozenset()
+        # The requests with deferred topics. Each mutes its connection, so the connection limit also limits them.
+        self._finishing: set[asyncio.Task[None]] = set()
+        self._encoding = asyncio.Lock()
 
-    def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes:
+    def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
         builder = _ResponseBuilder(self._broker, header.api_version, connection, request)
         cache = self._cache(builder)
-        if request.topics is None:
-            names = self._broker.view.topics
-            if builder.permissions is not None:
-                topics = [builder.topic(cache, name) for name in sorted(names) if builder.shows(name)]
-                return with_correlation_id(builder.encode(cache, topics), header.correlation_id)
-            if cache.everything is None:
-                cache.everything = builder.encode(
-                    cache, [builder.topic(cache, name) for name in sorted(names)]
-                )
+        is_everything = request.topics is None and builder.permissions is None
+        if is_everything and cache.everything is not None:
             return with_correlation_id(cache.everything, header.correlation_id)
-        topics = builder.requested_topics(cache, request.topics, self._auto_creation)
-        return with_correlation_id(builder.encode(cache, topics), header.correlation_id)
+        if request.topics is None:
+            names = sorted(self._broker.view.topics)
+            entries = [builder.topic(cache, name) for name in names if builder.shows(name)]
+        else:
+            entries = builder.requested_topics(cache, request.topics, self._auto_creation)
+        topics = [entry for entry in entries if isinstance(entry, bytes)]
+        if len(topics) < len(entries):
+            pending = Pending(mute=True)
+            finish = self._finish(builder, cache, entries, header.correlation_id, pending)
+            task = asyncio.get_running_loop().create_task(finish, name="metadata")
+            self._finishing.add(task)
+            task.add_done_callback(self._finishing.discard)
+            return pending
+        response = builder.encode(cache, topics)
+        if is_everything:
+            cache.everything = response
+        return with_correlation_id(response, header.correlation_id)
+
+    async def _finish(
+        self,
+        builder: _ResponseBuilder,
+        cache: _Cache,
+        entries: list[_Entry],
+        correlation_id: int,
+        pending: Pending,
+    ) -> None:
+        """Encode the deferred topics of a request and respond. Requests take turns, so later ones find a full cache."""
+        try:
+            async with self._encoding:
+                await asyncio.sleep(0)  # so that a queue of requests is not served in one step
+                topics = []
+                for entry in entries:
+                    if pending.lost:
+                        return
+                    topics.append(
+                        entry if isinstance(entry, bytes) else await builder.encode_deferred(cache, entry)
+                    )
+                pending.complete(with_correlation_id(builder.encode(cache, topics), correlation_id))
+        except Exception:
+            # Close the connection, so that the client retries instead of waiting forever.
+            logger.exception("Metadata v%d failed", builder.version)
+            builder.connection.close("Metadata failed")
 
     def _cache(self, builder: _ResponseBuilder) -> _Cache:
         view = self._broker.view
@@ -300,9 +331,7 @@ class MetadataHandler:
         cache = self._caches.get(builder.key)
         if cache is None:
             own_id = self._broker.config.broker_id
-            brokers = [MetadataBroker(*address) for address in live_brokers(view, builder.listener, own_id)]
-            controller = controller_id(view, builder.listener, own_id)
-            cache = self._caches[builder.key] = _Cache(brokers, controller, stale)
+            cache = self._caches[builder.key] = _Cache(view, builder.listener, own_id, stale)
         return cache
 
     def _forget(self, changes: Sequence[Changed] | None) -> None:
@@ -315,8 +344,10 @@ class MetadataHandler:
             cache.forget(names)
 
     def close(self) -> None:
-        """Stop waiting for topics that are being created."""
+        """Stop waiting for topics that are being created, and drop unfinished responses."""
         self._auto_creation.close()
+        for task in self._finishing:
+            task.cancel()
 
 
 class _ResponseBuilder:
@@ -324,6 +355,7 @@ class _ResponseBuilder:
 
     __slots__ = (
         "_creations_tried",
+        "_uncached_partitions",
         "broker",
         "connection",
         "key",
@@ -336,7 +368,7 @@ class _ResponseBuilder:
     def __init__(
         self, broker: BrokerApi, version: int, connection: Connection, request: MetadataRequest
     ) -> None:
-        self._creations_tried = 0
+        self._creations_tried = self._uncached_partitions = 0
         self.broker = broker
         self.connection = connection
         self.version = version
@@ -369,28 +401,53 @@ class _ResponseBuilder:
         """Return whether the client may describe a topic."""
         return self.permissions is None or self.permissions.may(DESCRIBE_TOPIC, name)
 
-    def topic(self, cache: _Cache, name: str) -> bytes:
-        """Return the bytes of a topic that exists."""
+    def topic(self, cache: _Cache, name: str) -> _Entry:
+        """Return the bytes of a topic that exists, or defer it if this request has already encoded enough."""
         allowed = self._operations(name)
-        by_operations = cache.topics.setdefault(name, {})
-        encoded = by_operations.get(allowed)
-        if encoded is None:
-            topic = self.broker.view.topics[name]
-            described = describe_topic(
-                self.broker.view,
-                topic,
-                version=self.version,
-                listener=self.listener,
-                own_id=self.broker.config.broker_id,
-                stale=cache.stale,
-                authorized_operations=allowed,
-            )
-            encoded = by_operations[allowed] = encode_topic(self.version, described)
+        encoded = cache.topics.get(name, {}).get(allowed)
+        if encoded is not None:
+            return encoded
+        topic = self.broker.view.topics[name]
+        self._uncached_partitions += topic.partition_count
+        if self._uncached_partitions > _PARTITIONS_PER_STEP:
+            return _Deferred(topic, allowed)
+        return self._finish_topic(cache, topic, list(self._encode_partitions(cache, topic)), allowed)
+
+    async def encode_deferred(self, cache: _Cache, deferred: _Deferred) -> bytes:
+        """Return the bytes of a topic in its newest state, and let other tasks run between steps."""
+        view, allowed = self.broker.view, deferred.allowed
+        newest = view.topic_by_id(deferred.topic.topic_id)
+        topic = newest or deferred.topic
+        encoded = cache.topics.get(topic.topic_name, {}).get(allowed)
+        if newest is not None and encoded is not None:
+            return encoded  # an earlier request has encoded it
+        rows = []
+        for row in self._encode_partitions(cache, topic):
+            rows.append(row)
+            self._uncached_partitions += 1
+            if not self._uncached_partitions % _PARTITIONS_PER_STEP:
+                await asyncio.sleep(0)
+        return self._finish_topic(cache, topic, rows, allowed)
+
+    def _encode_partitions(self, cache: _Cache, topic: TopicView) -> Iterator[bytes]:
+        for index, state in topic.partitions():
+            error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
+            yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))
+
+    def _finish_topic(self, cache: _Cache, topic: TopicView, rows: list[bytes], allowed: int) -> bytes:
+        """Encode a topic around its partitions, and cache it unless it changed between the steps."""
+        name = topic.topic_name
+        described = MetadataTopic(
+            ErrorCode.NONE, name, topic.topic_id.bytes, is_internal(name), rows, allowed
+        )
+        encoded = encode_topic(self.version, described)
+        if self.broker.view.topic_by_name(name) is topic:
+            cache.topics.setdefault(name, {})[allowed] = encoded
         return encoded
 
     def requested_topics(
         self, cache: _Cache, items: list[tuple[bytes, str | None]], auto_creation: AutoCreation
-    ) -> list[bytes]:
+    ) -> list[_Entry]:
         """Return the encoded topics for a request that names specific topics."""
         ids = dict.fromkeys(topic_id for topic_id, _ in items if topic_id != NO_UUID)
         if self.version < _FIRST_BY_ID and (ids or any(name is None for _, name in items)):
@@ -401,7 +458,7 @@ class _ResponseBuilder:
         names = dict.fromkeys(name for _, name in items if name is not None)
         return [self._by_name(cache, name, auto_creation) for name in names]
 
-    def _by_id(self, cache: _Cache, topic_id: bytes) -> bytes:
+    def _by_id(self, cache: _Cache, topic_id: bytes) -> _Entry:
         topic = self.broker.view.topic_by_id(UUID(bytes=topic_id))
         if topic is None:
             return self._missing(ErrorCode.UNKNOWN_TOPIC_ID, None, topic_id)
@@ -410,7 +467,7 @@ class _ResponseBuilder:
             return self._missing(denial.code, None, topic_id)
         return self.topic(cache, topic.topic_name)
 
-    def _by_name(self, cache: _Cache, name: str, auto_creation: AutoCreation) -> bytes:
+    def _by_name(self, cache: _Cache, name: str, auto_creation: AutoCreation) -> _Entry:
         denial = self.broker.access.denial(self.connection, DESCRIBE_TOPIC, name)
         if denial is not None:
             return self._missing(denial.code, name, NO_UUID)

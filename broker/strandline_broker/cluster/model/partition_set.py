@@ -5,8 +5,10 @@ Each partition's leader writes its ISR. `transitions` computes the changes, and 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -81,13 +83,18 @@ class PartitionState:
             leader_epoch=obj["leaderEpoch"],
             leader_incarnation=obj.get("leaderIncarnation", ""),
             partition_epoch=obj["partitionEpoch"],
-            isr=tuple(_ref(entry) for entry in obj["isr"]),
-            elr=tuple(_ref(entry) for entry in obj.get("elr", ())),
+            isr=_shared_refs(tuple(map(_ref_fields, obj["isr"]))),
+            elr=_shared_refs(tuple(map(_ref_fields, obj.get("elr", ())))),
             target=tuple(obj.get("target", ())),
             recovering=bool(obj.get("recovering", False)),
             previous=tuple(obj.get("previous", ())),
             overrides_factor=obj.get("overridesFactor", 0),
         )
+
+    @staticmethod
+    def from_json(encoded: bytes) -> PartitionState:
+        """Read the JSON of one element of `spec.partitions`. Raises `MALFORMED`."""
+        return _shared_state(encoded)
 
     def to_object(self) -> dict[str, Any]:
         """Return the JSON shape of one element of `spec.partitions`."""
@@ -130,8 +137,13 @@ def _broker_ids(refs: tuple[ReplicaRef, ...]) -> tuple[int, ...]:
 _shared_topic_id = lru_cache(maxsize=32_768)(UUID)
 
 
-def _ref(entry: dict[str, int]) -> ReplicaRef:
-    return ReplicaRef(entry["broker"], entry["generation"])
+_ref_fields: Final = itemgetter("broker", "generation")
+
+
+@lru_cache(maxsize=4_096)
+def _shared_refs(entries: tuple[tuple[int, int], ...]) -> tuple[ReplicaRef, ...]:
+    """Return one shared instance for equal lists, which leaves the garbage collector one object to scan per partition."""
+    return tuple(map(ReplicaRef._make, entries))
 
 
 def _ref_object(ref: ReplicaRef) -> dict[str, int]:
@@ -175,7 +187,8 @@ class PartitionSet:
     config: dict[str, str]
     deleting: bool
     topic_epoch: int
-    partitions: tuple[PartitionState, ...]
+    # A tuple, except in a broker's view of a slice that does not list that broker (`cluster.lazy_partitions`).
+    partitions: Sequence[PartitionState]
     # When `deleting` was set and the grace period began (RFC 3339), or None.
     deleting_since: str | None = None
     creation_timestamp: str = ""
@@ -245,9 +258,11 @@ class PartitionSet:
         return self.partitions[self.position_of(index)]
 
     @classmethod
-    def from_object(cls, obj: Object) -> PartitionSet:
-        """Read a stored object. Raises `MALFORMED`."""
+    def from_object(cls, obj: Object, partitions: Sequence[PartitionState] | None = None) -> PartitionSet:
+        """Read a stored object. `partitions` stands in for the parsed `spec.partitions`. Raises `MALFORMED`."""
         metadata, spec = obj["metadata"], obj["spec"]
+        if partitions is None:
+            partitions = tuple(map(_shared_state, map(orjson.dumps, spec["partitions"])))
         return cls(
             name=metadata["name"],
             uid=metadata.get("uid", ""),
@@ -261,7 +276,7 @@ class PartitionSet:
             deleting_since=spec.get("deletingSince"),
             topic_epoch=spec["topicEpoch"],
             owner=TopicOwner.from_object(spec["owner"]) if "owner" in spec else None,
-            partitions=tuple(map(_shared_state, map(orjson.dumps, spec["partitions"]))),
+            partitions=partitions,
             creation_timestamp=metadata.get("creationTimestamp") or "",
         )
 

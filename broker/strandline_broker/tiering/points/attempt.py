@@ -3,27 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.flush import describe, is_opted_out
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.mirroring import is_following
-from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET
+from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
 from strandline_broker.tiering.points.cuts import LEADER_CHANGED
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
 from strandline_tiered.restore_point import OPTED_OUT, PartitionId, PointTopic
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
     from uuid import UUID
 
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.tiering.points.messages import Links
     from strandline_tiered.keys import PointName
 
+    # By topic id and slice index.
+    _Slices = dict[tuple[UUID, int], PartitionSet]
+
 LIST_TIMEOUT_S = 10.0
 FOLLOWING = "copied by a mirror"
 """A point would abort open transactions, which the mirror's source may still commit."""
+# Partitions that are read, or encoded into requests, before other tasks get a turn.
+_PARTITIONS_PER_STEP = 250
+_ENCODED_PER_STEP = 2_000
 
 
 class CoverageError(AttemptError):
@@ -36,6 +43,28 @@ class _Role(NamedTuple):
     leader: int
     leader_epoch: int
     excluded: str
+
+
+def _roles(part: PartitionSet | None) -> dict[PartitionId, _Role]:
+    if part is None:
+        return {}
+    excluded = FOLLOWING if is_following(part.config) else ""
+    if part.topic_name not in INTERNAL_TOPICS and is_opted_out(part.config):
+        excluded = OPTED_OUT
+    return {
+        (part.topic_id, index): _Role(state.leader, state.leader_epoch, excluded)
+        for index, state in enumerate(part.partitions, part.first_partition)
+    }
+
+
+async def _in_steps(slices: Iterable[PartitionSet]) -> AsyncIterator[PartitionSet]:
+    count = 0
+    for part in slices:
+        if count >= _PARTITIONS_PER_STEP:
+            count = 0
+            await asyncio.sleep(0)
+        count += len(part.partitions)
+        yield part
 
 
 class Attempt:
@@ -63,9 +92,8 @@ class Attempt:
         self._may_omit = may_omit
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
-        self._roles = self._read_view()
-        # A topic that opted out may have older objects, whose deletion also waits for its leader's Prepare.
-        self.brokers = tuple(sorted({role.leader for role in self._roles.values()} - {NO_LEADER}))
+        self._slices = self._read_view()
+        self.brokers: tuple[int, ...] = ()
 
     async def run(self, interval_ms: int) -> None:
         """Run all steps. Raises AttemptError, after it has told the brokers to abandon the attempt."""
@@ -83,17 +111,9 @@ class Attempt:
             await asyncio.gather(*(self._links.send(broker_id, request) for broker_id in self.brokers))
             raise
 
-    def _read_view(self) -> dict[PartitionId, _Role]:
-        """Return the role of every partition, and note the topics."""
-        roles, view = {}, self._view
-        for part in view.partition_sets():
-            if part.topic_id in view.purged_ids:
-                continue
-            excluded = FOLLOWING if is_following(part.config) else ""
-            if part.topic_name not in INTERNAL_TOPICS and is_opted_out(part.config):
-                excluded = OPTED_OUT
-            for index, state in enumerate(part.partitions, part.first_partition):
-                roles[part.topic_id, index] = _Role(state.leader, state.leader_epoch, excluded)
+    def _read_view(self) -> _Slices:
+        """Return the slices, and note the topics. Slices are immutable, so they can be read in steps afterwards."""
+        view = self._view
         for topic in view.topics.values():
             known = self.topics.get(topic.topic_id, PointTopic("", 0))
             self.topics[topic.topic_id] = PointTopic(
@@ -101,41 +121,65 @@ class Attempt:
             )
         for topic_id in self.topics.keys() & (view.hidden_topics.keys() | view.purged_ids):
             del self.topics[topic_id]
-        return roles
+        return {
+            (part.topic_id, part.slice_index): part
+            for part in view.partition_sets()
+            if part.topic_id not in view.purged_ids
+        }
+
+    def _missing(self) -> Iterator[PartitionId]:
+        """Yield the partitions of the point's topics that no slice has."""
+        for topic_id, topic in self.topics.items():
+            for first in range(0, topic.partitions, SLICE_SIZE):
+                part = self._slices.get((topic_id, first // SLICE_SIZE))
+                present = len(part.partitions) if part is not None else 0
+                for index in range(first + present, min(first + SLICE_SIZE, topic.partitions)):
+                    yield topic_id, index
 
     async def _prepare(self, interval_ms: int) -> None:
-        assigned: dict[int, dict[PartitionId, int]] = {broker_id: {} for broker_id in self.brokers}
-        omitted = {
-            (topic_id, index): "its PartitionSet is missing"
-            for topic_id, topic in self.topics.items()
-            for index in range(topic.partitions)
-            if (topic_id, index) not in self._roles
-        }
-        for key, role in self._roles.items():
-            if not role.excluded and role.leader != NO_LEADER:
-                assigned[role.leader][key] = role.leader_epoch
-            else:
-                omitted[key] = role.excluded or "offline"
+        assigned: dict[int, dict[PartitionId, int]] = {}
+        omitted = dict.fromkeys(self._missing(), "its PartitionSet is missing")
+        async for part in _in_steps(self._slices.values()):
+            for key, role in _roles(part).items():
+                # A topic that opted out may have older objects, whose deletion also waits for its leader's Prepare.
+                own = assigned.setdefault(role.leader, {})
+                if not role.excluded and role.leader != NO_LEADER:
+                    own[key] = role.leader_epoch
+                else:
+                    omitted[key] = role.excluded or "offline"
+        assigned.pop(NO_LEADER, None)
+        self.brokers = tuple(sorted(assigned))
         self._omit(omitted)
         await self._exchange(
             {
-                broker_id: Request(Step.PREPARE, self._name, own, interval_ms, self._previous)
-                for broker_id, own in assigned.items()
+                broker_id: Request(Step.PREPARE, self._name, assigned[broker_id], interval_ms, self._previous)
+                for broker_id in self.brokers
             }
         )
 
     async def _verify(self) -> None:
         """Compare the assigned leader epochs with a consistent list, which shows whether a broker was deposed."""
         try:
-            async with asyncio.timeout(LIST_TIMEOUT_S):
+            async with asyncio.timeout(LIST_TIMEOUT_S + self._view.list_allowance_s):
                 is_fresh = await self._view.refresh(PARTITION_SET)
         except TimeoutError:
             is_fresh = False
         if not is_fresh:
             raise AttemptError("the PartitionSets cannot be listed")
-        roles = self._read_view()
-        changed = {key: LEADER_CHANGED for key, role in self._roles.items() if roles.get(key) != role}
-        new = {key: role.excluded or "just created" for key, role in roles.items() if key not in self._roles}
+        slices = self._read_view()
+        changed: dict[PartitionId, str] = {}
+        new: dict[PartitionId, str] = {}
+        async for part in _in_steps(
+            part for key, part in self._slices.items() if slices.get(key) is not part
+        ):
+            roles = _roles(slices.get((part.topic_id, part.slice_index)))
+            changed |= {key: LEADER_CHANGED for key, role in _roles(part).items() if roles.get(key) != role}
+        async for part in _in_steps(
+            part for key, part in slices.items() if self._slices.get(key) is not part
+        ):
+            former = self._slices.get((part.topic_id, part.slice_index))
+            added = islice(_roles(part).items(), len(former.partitions) if former is not None else 0, None)
+            new |= {key: role.excluded or "just created" for key, role in added}
         self._omit(changed | new)
 
     async def _send(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
@@ -143,7 +187,16 @@ class Attempt:
 
     async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Response]:
         """Send the requests at the same time, and wait for all responses. Raises AttemptError."""
-        sent = (self._links.send(broker_id, request) for broker_id, request in requests.items())
+
+        async def send(broker_id: int, earlier_partitions: int) -> Response:
+            # Encoding the partitions of all brokers in one step would block the event loop.
+            for _ in range(earlier_partitions // _ENCODED_PER_STEP):
+                await asyncio.sleep(0)
+            return await self._links.send(broker_id, requests[broker_id])
+
+        sent = map(
+            send, requests, accumulate((len(request.assigned) for request in requests.values()), initial=0)
+        )
         responses = dict(zip(requests, await asyncio.gather(*sent), strict=True))
         for broker_id, response in responses.items():
             if response.error:

@@ -56,14 +56,14 @@ class Request(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the request's body."""
-        topics: dict[str, list[tuple[int, int]]] = {}
+        topics: dict[UUID, list[tuple[int, int]]] = {}
         for (topic_id, index), leader_epoch in self.assigned.items():
-            topics.setdefault(str(topic_id), []).append((index, leader_epoch))
+            topics.setdefault(topic_id, []).append((index, leader_epoch))
         return orjson.dumps(
             {
                 "step": self.step,
                 "name": list(self.name),
-                "assigned": topics,
+                "assigned": {str(topic_id): rows for topic_id, rows in topics.items()},
                 "intervalMs": self.interval_ms,
                 "stored": list(self.stored),
             }
@@ -125,11 +125,12 @@ class Links:
         """Return a broker's response. A failure to reach the broker becomes the response's `error`."""
         if broker_id == self._own_id:
             return await self._serve(request)
+        encoded = request.encode()
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 if broker_id not in self._connections:
                     self._connections[broker_id] = await self._connect(broker_id)
-                body = await self._connections[broker_id].request(RESTORE_POINT_KEY, 0, request.encode())
+                body = await self._connections[broker_id].request(RESTORE_POINT_KEY, 0, encoded)
             return Response.decode(body)
         except (PeerError, TimeoutError, DecodeError):
             return Response(error="it does not respond")

@@ -1,0 +1,232 @@
+"""A broker of a large cluster lists the PartitionSets only if the probe cannot confirm its watch."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections import defaultdict
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+from tests.harness.cluster.support import partition, partition_set
+from tests.harness.in_process import now
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import VirtualLoop
+from tests.simulation.store import MemoryStore
+from tests.simulation.store_server import StoreServer
+
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    LEASE,
+    PARTITION_SET,
+    BrokerLease,
+    new_object,
+)
+from strandline_broker.cluster.store import Gone, Unavailable
+from strandline_broker.cluster.view import LARGE_SLICE_COUNT, ClusterView
+from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.probe_writer import write_probes
+from strandline_operator.controller.world import ANNOTATION_PAUSED
+
+MINUTE = 60
+
+
+class BrokerStore(MemoryStore):
+    """Records the times of lists. Its watches can lag, or drop events and end when idle, as a hung one does."""
+
+    def __init__(self, server):
+        super().__init__(server)
+        self.lists = defaultdict(list)
+        self.is_stalled = False
+        self.lag_s = 0.0
+
+    async def list(self, kind, label=None):
+        self.lists[kind].append(now())
+        return await super().list(kind, label)
+
+    async def watch(self, kind, version):
+        if self.is_stalled:
+            await asyncio.sleep(75)
+            return
+        async with contextlib.aclosing(super().watch(kind, version)) as events:
+            async for event in events:
+                await asyncio.sleep(self.lag_s)
+                if not self.is_stalled:
+                    yield event
+
+
+class Fleet:
+    def __init__(self):
+        self.server = StoreServer(random.Random(0), now_ms=self.now_ms, time=now)
+        self.store = MemoryStore(self.server)
+        self.tasks = []
+
+    def now_ms(self):
+        return int(now() * 1000)
+
+    async def fill(self, slices, annotations=None):
+        await self.store.create(CLUSTER, new_object(CLUSTER, "dev", {"replicas": 3}, annotations=annotations))
+        for number in range(slices):
+            await self.create(f"t{number}" if number else CONSUMER_OFFSETS, number)
+
+    async def create(self, name, number=1000):
+        part = partition_set(partition(1, 2), name=name, topic_id=UUID(int=number + 1))
+        await self.store.create(PARTITION_SET, part.to_object())
+
+    def start(self, coroutine):
+        self.tasks.append(asyncio.create_task(coroutine))
+        return self.tasks[-1]
+
+    async def broker(self, broker_id=0):
+        store = BrokerStore(self.server)
+        view = ClusterView(store, "dev", rng=random.Random(broker_id), broker_id=broker_id)
+        self.start(view.run())
+        await view.wait_fresh()
+        return view, store
+
+    def operator(self):
+        view = ClusterView(self.store, "dev", rng=random.Random(0))
+        self.start(view.run())
+        return self.start(write_probes(self.store, view, self.now_ms))
+
+
+def run(scenario, slices=LARGE_SLICE_COUNT, annotations=None):
+    async def main(_):
+        fleet = Fleet()
+        await fleet.fill(slices, annotations)
+        try:
+            await scenario(fleet)
+        finally:
+            for task in fleet.tasks:
+                task.cancel()
+            await asyncio.gather(*fleet.tasks, return_exceptions=True)
+
+    run_with_processes(main, VirtualLoop())
+
+
+def test_the_controller_saves_brokers_their_lists_of_partition_sets_and_no_others():
+    async def scenario(fleet):
+        controller = Controller(
+            fleet.store,
+            "dev",
+            monotonic=now,
+            now_ms=fleet.now_ms,
+            notify=lambda _: None,
+            rng=random.Random(0),
+        )
+        fleet.start(controller.run())
+        view, store = await fleet.broker()
+        await asyncio.sleep(MINUTE)
+        version = view.version
+        await asyncio.sleep(12 * MINUTE)
+        assert len(store.lists[PARTITION_SET]) == 1
+        assert len(store.lists[ACCESS_RULES]) >= 3
+        assert view.version == version, "a probe causes no write to the broker's disk"
+        assert await view.refresh(PARTITION_SET)
+        assert len(store.lists[PARTITION_SET]) == 2
+
+    run(scenario)
+
+
+def test_a_confirmed_watch_is_still_checked_by_a_list_eventually(monkeypatch):
+    monkeypatch.setattr("strandline_broker.cluster.view._MAX_POSTPONED_INTERVALS", 4)
+
+    async def scenario(fleet):
+        fleet.operator()
+        _, store = await fleet.broker()
+        await asyncio.sleep(25 * MINUTE)
+        first, second = store.lists[PARTITION_SET]
+        assert second - first > 15 * MINUTE
+
+    run(scenario)
+
+
+def test_the_probe_notices_a_stalled_watch_before_a_list_is_due():
+    async def scenario(fleet):
+        fleet.operator()
+        view, store = await fleet.broker()
+        await asyncio.sleep(10 * MINUTE)
+        store.is_stalled = True
+        await fleet.create("new")
+        await view.wait_until(lambda view: "new" in view.topics, 3 * MINUTE)
+        assert len(store.lists[PARTITION_SET]) == 2
+
+    run(scenario)
+
+
+def test_a_lagging_watch_causes_no_list():
+    async def scenario(fleet):
+        fleet.operator()
+        _, store = await fleet.broker()
+        store.lag_s = 30
+        await asyncio.sleep(20 * MINUTE)
+        assert len(store.lists[PARTITION_SET]) == 1
+
+    run(scenario)
+
+
+def test_a_watch_that_stalls_when_the_operator_stops_probing_is_replaced_in_time():
+    async def scenario(fleet):
+        probes = fleet.operator()
+        view, store = await fleet.broker()
+        await asyncio.sleep(10 * MINUTE)
+        probes.cancel()  # as after a rollback to an older operator
+        store.is_stalled = True
+        await fleet.create("new")
+        await view.wait_until(lambda view: "new" in view.topics, 6 * MINUTE)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("slices", "annotations"),
+    [(LARGE_SLICE_COUNT - 1, None), (LARGE_SLICE_COUNT, {ANNOTATION_PAUSED: "true"})],
+    ids=["small", "paused"],
+)
+def test_without_probes_brokers_list_periodically(slices, annotations):
+    async def scenario(fleet):
+        fleet.operator()
+        view, store = await fleet.broker()
+        probed = view.topics[CONSUMER_OFFSETS]
+        await asyncio.sleep(13 * MINUTE)
+        assert view.topics[CONSUMER_OFFSETS] is probed
+        assert len(store.lists[PARTITION_SET]) >= 3
+
+    run(scenario, slices, annotations)
+
+
+def test_a_hung_watch_that_ends_when_idle_does_not_put_off_the_list():
+    async def scenario(fleet):
+        _, store = await fleet.broker()
+        store.is_stalled = True
+        store.end_watches()
+        await asyncio.sleep(6.1 * MINUTE)
+        assert len(store.lists[ACCESS_RULES]) == len(store.lists[PARTITION_SET]) == 2
+
+    run(scenario, slices=1)
+
+
+@pytest.mark.parametrize("error", [Gone("compacted"), Unavailable("restarted")])
+def test_brokers_spread_their_lists_when_all_watches_fail(error, monkeypatch):
+    monkeypatch.setattr("strandline_broker.cluster.view._SPREAD_S_PER_SLICE", 0.025)
+
+    async def scenario(fleet):
+        lease = BrokerLease(0, "start", 1, {}, cluster="dev")
+        for broker_id in range(4):
+            await fleet.store.create(LEASE, replace(lease, broker_id=broker_id).to_object())
+        stores = [(await fleet.broker(broker_id))[1] for broker_id in range(4)]
+        await asyncio.sleep(1)
+        for store in stores:
+            store.end_watches(error)
+        await asyncio.sleep(10)
+        spreads = {}
+        for kind in (LEASE, PARTITION_SET):
+            times = [store.lists[kind][1] for store in stores]
+            spreads[kind] = max(times) - min(times)
+        assert spreads[LEASE] < 0.5 < spreads[PARTITION_SET]
+
+    run(scenario)
