@@ -3,14 +3,19 @@
 import asyncio
 from dataclasses import replace
 
-from tests.harness.in_process import now, run
-from tests.harness.mirrors import SHOP, SPEC, pair
+from tests.harness import share_client
+from tests.harness.group_requests import ConsumerMember
+from tests.harness.in_process import eventually, now, run
+from tests.harness.mirrors import SHOP, SPEC, pair, site
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.mirror import calls
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, report
+from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason, TopicState
 
 ORDERS = "shop.orders"
+FORCE = replace(SPEC, promote=(Selector("shop.", is_prefix=True, force=True),))
 PROMOTE = replace(SPEC, promote=SHOP)
 
 
@@ -51,6 +56,168 @@ def test_a_migration_keeps_offsets_transactions_and_groups(tmp_path):
             await source.produce(ORDERS, b"x", b"y")
             await both.start()
             assert f"{ORDERS}-0 offsets 7 to 8" in await both.problem(Reason.SOURCE_STILL_WRITTEN)
-            await asyncio.sleep(0)
+
+    run(scenario())
+
+
+def test_a_forced_promotion_reports_the_last_known_lag_after_a_restart_without_the_source(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS, 2, {"max.message.bytes": "200"})
+            await source.begin(ORDERS, b"open")
+            await both.start()
+            await both.copied(1, 0)
+            await both.kill()
+            # An old batch can be larger than the current limit.
+            await source.retry(
+                lambda client: calls.alter_settings(client, ORDERS, {"max.message.bytes": "9000"})
+            )
+            await source.produce(ORDERS, b"x" * 500, b"y", partition=1)
+            await source.retry(
+                lambda client: calls.alter_settings(client, ORDERS, {"max.message.bytes": "200"})
+            )
+            await both.start()
+            assert "raise max.message.bytes" in await both.problem(Reason.TARGET_REJECTED)
+            await source.produce(ORDERS, b"the other partition continues")
+            await both.copied(2, 0)
+            await asyncio.sleep(3)
+            await both.kill()
+            await source.crash()
+            lost_ms = both.clock.now_ms()
+
+            await asyncio.sleep(3)
+            inspected = await both.inspect()
+            assert [problem.reason for problem in inspected.all_problems()] == [
+                Reason.SOURCE_UNAVAILABLE,
+                Reason.TARGET_REJECTED,
+            ]
+            assert inspected.lag == 2
+            await both.start(FORCE)
+            await both.until(lambda status: status.promoted)
+            status = await both.inspect()
+            (topic,) = status.topics
+            assert topic.forced
+            assert [(entry.lag, entry.open_transaction) for entry in topic.partitions] == [(0, 0), (2, None)]
+            assert all(lost_ms - 4000 < entry.observed_ms <= lost_ms for entry in topic.partitions)
+            text = report.render(status)
+            assert f"{ORDERS}-1: the lag was 2 (offsets 0 to 1) at " in text
+            assert "later records are unknown" in text
+            assert "group offsets may be old" in text
+            assert await target.offset(ORDERS, committed=True) == 3
+
+    run(scenario())
+
+
+def test_groups_move_only_forwards_and_keep_their_type(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS)
+            await source.produce(ORDERS, *[b"x"] * 10)
+            for group, offset in {"shop.moved": 3, "shop.beyond": 99, "shop.busy": 1, "other": 1}.items():
+                await source.commit(group, ORDERS, offset)
+            theirs, ours = await source.made.connect(source.broker), await target.made.connect(target.broker)
+            await eventually(
+                lambda: share_client.alter_offsets(theirs, {(ORDERS, 0): 4}, "shop.queue"),
+                lambda response: (
+                    not response.error_code and not response.responses[0].partitions[0].error_code
+                ),
+            )
+            await both.start()
+            await eventually(
+                lambda: target.committed("shop.beyond"), lambda found: found == {(ORDERS, 0): 10}
+            )
+            await target.commit("shop.moved", ORDERS, 8)
+            await ConsumerMember("member", group="shop.busy", topics=[ORDERS]).beat(ours)
+            await source.commit("shop.busy", ORDERS, 5)
+
+            assert "shop.busy has members" in await both.problem(Reason.GROUPS_NOT_COPIED)
+            assert both.copier.status().groups_ahead == ("shop.moved",)
+            assert await target.committed("shop.moved") == {(ORDERS, 0): 8}
+            assert await target.committed("other") == {}
+            assert await share_client.start_offsets(ours, "shop.queue") == {(ORDERS, 0): 4}
+            listed = await target.ask(ApiKey.LIST_GROUPS, 5, {})
+            assert {group.group_id: group.group_type for group in listed.groups}["shop.queue"] == "share"
+
+    run(scenario())
+
+
+def test_settings_partitions_and_the_log_start_follow_the_source(tmp_path):
+    async def scenario():
+        async with pair(tmp_path, {"retention.ms": "2592000000"}) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS, 1, {"segment.ms": "60000", "unclean.leader.election.enable": "true"})
+            await source.produce(ORDERS, b"a", b"b", b"c")
+            await both.start()
+            await both.copied(3)
+            settings = await target.settings(ORDERS)
+            assert (settings["retention.ms"], settings["segment.ms"]) == ("2592000000", "60000")
+            assert settings["unclean.leader.election.enable"] == "false"
+
+            await source.delete_records(ORDERS, 2)
+            await source.retry(lambda client: calls.alter_settings(client, ORDERS, {"retention.ms": "-1"}))
+            more = {"topics": [{"name": ORDERS, "count": 2, "assignments": None}], "timeout": 20_000}
+            await source.ask(ApiKey.CREATE_PARTITIONS, 3, more)
+            await target.crash()
+            await target.start()
+            await both.copied(3, 0)
+            await asyncio.sleep(10)
+            assert (await target.settings(ORDERS))["retention.ms"] == "-1"
+            assert await target.offset(ORDERS, calls.EARLIEST) == 2
+
+    run(scenario())
+
+
+def test_a_standby_of_a_migrated_cluster_stays_following(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both, site(tmp_path, "standby", both.network) as standby:
+            source, target = both.source, both.target
+            await source.create(ORDERS)
+            await (await source.begin(ORDERS, b"copied twice"))(commit=True)
+            await both.start()
+            await both.copied(2)
+            both.copier.update(FORCE)
+            await both.until(lambda status: status.promoted)
+            await (await target.begin(ORDERS, b"new"))(commit=False)
+
+            await both.start(replace(SPEC, groups=(Selector("", is_prefix=True),)), target, standby)
+            await both.copied(4)
+            await asyncio.sleep(6)
+            assert await standby.read(ORDERS) == await target.read(ORDERS)
+            assert await standby.produce(ORDERS, b"early") == ErrorCode.POLICY_VIOLATION
+            assert await standby.committed("cut-over") == {}
+            assert both.copier.status().groups == 0
+
+    run(scenario())
+
+
+def test_a_stored_request_promotes_all_its_topics_together_unless_it_is_cancelled(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            for name in (ORDERS, "shop.busy"):
+                await both.source.create(name)
+            await both.start()
+            await both.copied(0, 0)
+            command = both.new_copier()
+            await command.discover()
+            topics = list(command.mirror.topics.values())
+            await command.promotions.store_requests(dict.fromkeys(topics, SHOP[0]))
+            for _ in range(4):
+                await both.source.produce("shop.busy", b"x")
+                await asyncio.sleep(3)
+            busy, idle = both.copier.status().topics
+            assert (busy.blockers[0].reason, idle.blockers) == (Reason.SOURCE_ACTIVE, ())
+            assert idle.state is TopicState.PROMOTING
+
+            await command.promotions.cancel_requests(topics)
+            await both.until(lambda status: not status.topics[0].blockers)
+            await asyncio.sleep(1)
+            assert [(topic.state, topic.blockers) for topic in (await both.inspect()).topics] == [
+                (TopicState.FOLLOWING, ())
+            ] * 2
+            await command.promotions.store_requests(dict.fromkeys(topics, SHOP[0]))
+            await both.until(lambda status: status.promoted)
+            command.close()
 
     run(scenario())

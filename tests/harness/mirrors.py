@@ -184,8 +184,11 @@ class Pair:
 
     async def start(self, spec=SPEC, source=None, target=None):
         """Replace the running copier with a new one."""
+        await self.run(self.new_copier(spec, source, target))
+
+    async def run(self, copier):
         await self.kill()
-        self.copier = self.new_copier(spec, source, target)
+        self.copier = copier
         self._task = asyncio.create_task(self.copier.run())
 
     async def kill(self):

@@ -36,7 +36,7 @@ _READS: Final = {
     ApiKey.LIST_GROUPS: range(1, 6),
     ApiKey.DESCRIBE_GROUPS: range(3, 6),
     ApiKey.OFFSET_FETCH: range(7, 8),
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(1),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
     ApiKey.DESCRIBE_CONFIGS: range(1, 5),
     ApiKey.DESCRIBE_ACLS: range(1, 4),
     ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),

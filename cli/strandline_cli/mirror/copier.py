@@ -27,8 +27,8 @@ from strandline_cli.mirror.promotion import Promotions
 from strandline_cli.mirror.records import Records
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.spec import MirrorSpec
-from strandline_cli.mirror.state import UNAVAILABLE, Mirror
-from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, format_time
+from strandline_cli.mirror.state import Mirror
+from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
 from strandline_cli.mirror.topics import Topics
 
 Step = Callable[[], Awaitable[Problem | None]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -18,6 +19,11 @@ Address = tuple[str, int]
 _SERVERS: Final = "bootstrap.servers"
 _DEFAULT_PORT: Final = 9092
 _MAX_PORT: Final = 65_535
+_MAX_FILE_BYTES: Final = 1 << 20
+_UNSUPPORTED_LOGINS: Final = {
+    "Kerberos": rb"Krb5LoginModule",
+    "AWS IAM": rb"software\.amazon\.msk\.auth\.iam",
+}
 _ADDRESS: Final = re.compile(r"(?:\w+://)?(?:\[(?P<ipv6>[^]]+)]|(?P<host>[^:/]+))(?::(?P<port>[0-9]{1,5}))?")
 
 
@@ -31,7 +37,11 @@ class Endpoint:
     @classmethod
     def from_file(cls, path: Path) -> Endpoint:
         """Read the properties file of a Java or librdkafka client. Raises ClickException."""
-        values = client_settings.load(path).values
+        try:
+            values = client_settings.load(path).values
+        except click.ClickException:
+            _reject_unsupported_login(path)
+            raise
         client_settings.reject_misspelling(values, _SERVERS)
         servers = values.pop(_SERVERS, "")
         if not servers:
@@ -58,3 +68,14 @@ class Endpoint:
                 raise click.ClickException(f"{_SERVERS}: {server!r} is not HOST:PORT")
             found.append((match["ipv6"] or match["host"], int(match["port"] or _DEFAULT_PORT)))
         return found
+
+
+def _reject_unsupported_login(path: Path) -> None:
+    """Raise ClickException if a file that cannot be loaded names a login that needs Java."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        data = file.read(_MAX_FILE_BYTES)
+        for name, pattern in _UNSUPPORTED_LOGINS.items():
+            if re.search(rb"(?m)^[^#!\n]*" + pattern, data):
+                raise click.ClickException(
+                    f"{path}: {name} is not supported; give the copier a SCRAM, PLAIN, OAuth or certificate login"
+                )

@@ -107,11 +107,11 @@ class Groups:
     ) -> None:
         mirror = self._mirror
         target_name = mirror.spec.copy.groups[name] if mirror.spec.copy else name
-        theirs = await (
-            _share_offsets(mirror.source, name)
-            if is_share
-            else calls.fetch_offsets(mirror.source, name, stable=final)
-        )
+        if is_share:
+            ends = {key: partition.copied or 0 for key, partition in partitions.items()}
+            theirs = await _share_offsets(mirror.source, name, ends)
+        else:
+            theirs = await calls.fetch_offsets(mirror.source, name, stable=final)
         theirs = {key: committed for key, committed in theirs.items() if key in partitions}
         if not theirs:
             return
@@ -145,7 +145,14 @@ class Groups:
             self._committed_at[name] = now
 
 
-async def _share_offsets(cluster: Cluster, group: str) -> dict[Key, Committed]:
+async def _share_offsets(
+    cluster: Cluster, group: str, ends: Mapping[Key, int] | None = None
+) -> dict[Key, Committed]:
+    """Return a share group's start offsets. `ends` are end offsets from before this call.
+
+    Kafka's start offset can be one acknowledgement old. A group without lag has finished all records below `ends`.
+    """
+
     def read(response: Any) -> dict[Key, Committed]:
         found = {}
         for described in response.groups:
@@ -155,8 +162,10 @@ async def _share_offsets(cluster: Cluster, group: str) -> dict[Key, Committed]:
             for topic in described.topics:
                 for row in topic.partitions:
                     check(cluster.side, row)
+                    key = topic.topic_name, row.partition_index
+                    finished = (ends or {}).get(key, 0) if getattr(row, "lag", -1) == 0 else 0
                     if row.start_offset >= 0:
-                        found[topic.topic_name, row.partition_index] = Committed(row.start_offset)
+                        found[key] = Committed(max(row.start_offset, finished))
         return found
 
     body = {"groups": [{"group_id": group, "topics": None}]}

@@ -7,8 +7,15 @@ from typing import Final
 
 from strandline_cli.mirror import rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.state import UNAVAILABLE, Mirror, Partition, Topic
-from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, TopicState, TopicStatus
+from strandline_cli.mirror.state import Mirror, Partition, Topic
+from strandline_cli.mirror.status import (
+    UNAVAILABLE,
+    PartitionStatus,
+    Problem,
+    Reason,
+    TopicState,
+    TopicStatus,
+)
 
 _NOT_STALLED: Final = (
     *UNAVAILABLE,

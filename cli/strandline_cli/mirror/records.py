@@ -175,7 +175,10 @@ class Records:
                 partition.due_at = _next_tick(now, _ACTIVE_POLL_S)
             return None
         if position == 0:
-            partition.state = partition.state._replace(complete_ms=partition.state.observed_ms)
+            first = offset if partition.state.first_offset is None else partition.state.first_offset
+            partition.state = partition.state._replace(
+                complete_ms=partition.state.observed_ms, first_offset=first
+            )
         elif isinstance(chunk, rules.Chunk):
             complete_ms = partition.state.complete_ms
             chunk = (
@@ -257,7 +260,11 @@ class Records:
 
 def _needs_checkpoint(partition: Partition) -> bool:
     saved, state = partition.saved, partition.state
-    return saved is None or (saved.epoch, saved.cut) != (state.epoch, state.cut)
+    return saved is None or (saved.epoch, saved.cut, saved.first_offset) != (
+        state.epoch,
+        state.cut,
+        state.first_offset,
+    )
 
 
 def _next_tick(now: float, interval_s: float) -> float:

@@ -284,7 +284,7 @@ def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem 
 
 def check_retention(name: str, position: int, stored: Checkpoint, available_from: int) -> Problem | None:
     """Return a problem if the source has deleted records that the target needs."""
-    needed = position or stored.first_offset
+    needed = max(position, stored.first_offset or 0) or stored.first_offset
     last = available_from if stored.cut is None else min(available_from, stored.cut)
     if needed is None or last <= needed:
         return None

@@ -17,11 +17,10 @@ from strandline_cli.mirror import calls, checkpoint, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
-from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
 
 logger = logging.getLogger(__package__)
 
-UNAVAILABLE: Final = (Reason.SOURCE_UNAVAILABLE, Reason.TARGET_UNAVAILABLE)
 _GRACE_S: Final = 5.0
 """A problem that an ordinary failover causes is reported only after this time."""
 _FIRST_RETRY_S: Final = 0.1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 
 class Reason(StrEnum):
@@ -39,6 +39,9 @@ class Reason(StrEnum):
     PROMOTION_NOT_APPLIED = "PromotionNotApplied"
     # After a promotion.
     SOURCE_STILL_WRITTEN = "SourceStillWritten"
+
+
+UNAVAILABLE: Final = (Reason.SOURCE_UNAVAILABLE, Reason.TARGET_UNAVAILABLE)
 
 
 class TopicState(StrEnum):
@@ -158,11 +161,13 @@ class MirrorStatus:
 
     def all_problems(self) -> list[Problem]:
         """Return the problems of the mirror, its topics and their partitions. Each message names its subject."""
-        found = list(self.problems)
+        found: list[Problem] = []
         for topic in self.topics:
             found += topic.problems
             found += [partition.problem for partition in topic.partitions if partition.problem]
-        return found
+        # An unavailable cluster is reported once, and not for each partition.
+        covered = {problem.reason for problem in self.problems}.intersection(UNAVAILABLE)
+        return [*self.problems, *(problem for problem in found if problem.reason not in covered)]
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form, with every partition."""

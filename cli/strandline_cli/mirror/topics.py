@@ -16,8 +16,8 @@ from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import Checkpoint, checkpoint_group
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import RequestError, Side, check
-from strandline_cli.mirror.state import UNAVAILABLE, Mirror, Partition, Topic, logger, read_checkpoint
-from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
+from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
 
 _DISCOVERY_S: Final = 10.0
 """How often the copier lists all topics and reads their settings."""

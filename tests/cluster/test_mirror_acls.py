@@ -1,0 +1,94 @@
+"""The copier gives the target the source's ACLs for the selected names, and `plan` predicts that."""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+from tests.harness.in_process import eventually, run, until
+from tests.harness.mirrors import SHOP, SPEC, pair
+from tests.harness.trio import patch_spec
+
+from strandline_broker.cluster.model import CLUSTER
+from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror.acls import describe_acls
+from strandline_cli.mirror.plan import make_plan
+from strandline_cli.mirror.status import Reason
+
+ACLS = replace(SPEC, acls=True)
+
+
+def rule(name, user, permission=Permission.ALLOW):
+    pattern = PatternType.PREFIXED if name.endswith(".") else PatternType.LITERAL
+    return AclRule(ResourceType.TOPIC, name, f"User:{user}", Operation.READ, permission, pattern)
+
+
+async def authorize(site, **fields):
+    authorization = {"type": "simple", "superUsers": ["User:ANONYMOUS"], **fields}
+    await patch_spec(site.made.store, CLUSTER, "test", "authorization", authorization)
+    await until(lambda: site.broker.view.cluster.spec.get("authorization") == authorization)
+
+
+async def create(site, *rules):
+    fields = (
+        "resource_type",
+        "resource_name",
+        "principal",
+        "operation",
+        "permission_type",
+        "resource_pattern_type",
+        "host",
+    )
+    creations = [dict(zip(fields, entry, strict=True)) for entry in rules]
+    assert not any(
+        row.error_code for row in (await site.ask(ApiKey.CREATE_ACLS, 3, {"creations": creations})).results
+    )
+
+
+def test_acls_are_narrowed_replaced_and_frozen_by_a_promotion(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create("shop.orders", 1, {"min.insync.replicas": "1"})
+            await source.produce("shop.orders", b"secret")
+            await authorize(source)
+            await create(
+                source, rule("*", "alice"), rule("shop.orders", "eve", Permission.DENY), rule("other", "bob")
+            )
+            await both.start(ACLS)
+            await both.problem(Reason.AUTHORIZATION_DISABLED)
+            assert target.broker.view.topic_by_name("shop.orders") is None
+
+            await both.kill()
+            await authorize(target)
+            await create(target, rule("shop.orders", "revoked"), rule("*", "admin"))
+            with contextlib.closing(both.new_copier(ACLS)) as copier:
+                plan = await make_plan(copier)
+            copied = {rule("shop.", "alice"), rule("shop.orders", "eve", Permission.DENY)}
+            assert (set(plan.acls), plan.deleted_acls) == (copied, [rule("shop.orders", "revoked")])
+            assert (plan.users, plan.skipped_acls, plan.problems) == (["alice"], 1, [])
+            assert [(topic.skipped, topic.size_bytes) for topic in plan.topics] == [
+                (["min.insync.replicas"], 74)
+            ]
+            assert target.broker.view.topic_by_name("shop.orders") is None
+
+            await both.start(ACLS)
+            await both.copied(1)
+            expected = copied | {rule("*", "admin")}
+            assert await target.retry(describe_acls) == expected
+
+            await authorize(source, superUsers=[])
+            await eventually(lambda: asyncio.sleep(0.5, both.copier.mirror.problem("acls")), bool)
+            assert await target.retry(describe_acls) == expected, "a failed DescribeAcls changes nothing"
+
+            await authorize(source)
+            both.copier.update(replace(ACLS, promote=SHOP))
+            await create(source, rule("shop.", "*", Permission.DENY))
+            await both.until(lambda status: status.promoted)
+            await both.start(ACLS)
+            await both.until(lambda status: status.acls is not None)
+            assert await target.retry(describe_acls) == expected, (
+                "the rule that fences the source stays there"
+            )
+
+    run(scenario())

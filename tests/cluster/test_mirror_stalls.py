@@ -1,0 +1,160 @@
+"""The copier stalls a partition or a topic with a reason, and never skips or replaces a record silently."""
+
+import asyncio
+
+import click
+from tests.harness.in_process import eventually, leads, run
+from tests.harness.mirrors import SPEC, pair
+
+from strandline_broker.wire import batch
+from strandline_broker.wire.append_mirrored import AppendMirroredRequest
+from strandline_cli.mirror import calls
+from strandline_cli.mirror.copier import Copier
+from strandline_cli.mirror.status import Reason, TopicState
+
+ORDERS = "shop.orders"
+
+
+def reasons(status):
+    return {
+        topic.name: [
+            problem.reason
+            for problem in (*topic.problems, *(entry.problem for entry in topic.partitions))
+            if problem
+        ]
+        for topic in status.topics
+    }
+
+
+def test_each_change_of_the_sources_past_stalls_only_its_topic(tmp_path):
+    repartition = "shop.app-counts-repartition"
+    expected = {
+        repartition: [],
+        "shop.deleted": [Reason.SOURCE_DELETED],
+        "shop.empty": [Reason.RECORDS_EXPIRED],
+        "shop.expired": [Reason.RECORDS_EXPIRED],
+        "shop.healthy": [],
+        "shop.recreated": [Reason.SOURCE_RECREATED],
+        "shop.taken": [Reason.TARGET_EXISTS],
+        "shop.truncated": [Reason.SOURCE_TRUNCATED],
+    }
+
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await target.create("shop.taken")
+            for name in expected:
+                await source.create(name, 1, {"retention.ms": "-1"})
+                for value in (b"a", b"b") if name != "shop.empty" else ():
+                    await source.produce(name, value)
+            await both.start()
+            await both.copied(2, 2, 0, 2, 2, 2, 2)
+            await asyncio.sleep(3)
+            await both.kill()
+
+            for name in ("shop.deleted", "shop.recreated"):
+                await source.delete(name)
+            await source.create("shop.recreated")
+            source.broker.replicas.find("shop.truncated", 0).log.truncate_to(1)
+            await source.broker.stop()
+            await source.start()
+            for name in expected.keys() - {"shop.deleted"}:
+                await leads(source.broker, name)
+                for value in (b"c", b"d", b"e"):
+                    await source.produce(name, value)
+            for name, offset in {"shop.expired": 4, "shop.empty": 1, repartition: 5}.items():
+                await source.delete_records(name, offset)
+
+            await both.start()
+            await both.until(lambda status: reasons(status) == expected)
+            status = await both.copied(5, 2, 0, 2, 5, 2, 2)
+            assert [topic.state is TopicState.STALLED for topic in status.topics] == list(
+                map(bool, expected.values())
+            )
+            messages = " ".join(problem.message for problem in status.all_problems())
+            assert "shop.expired-0: the source deleted offsets 2 to 3" in messages
+            assert "shop.truncated-0: the source has lost or replaced offsets 1 to 1" in messages
+            assert [record.value for record in await target.read("shop.truncated")] == [b"a", b"b"]
+            assert reasons(await both.inspect()) == expected
+
+            # The remedy: the copier creates a deleted topic again.
+            await target.delete("shop.truncated")
+            await both.copied(5, 2, 0, 2, 5, 2, 4)
+            assert await target.read("shop.truncated") == await source.read("shop.truncated")
+            assert await target.offset(repartition, calls.EARLIEST) == 5
+
+    run(scenario())
+
+
+def test_a_marker_that_only_the_target_has_is_a_divergence(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            end = await both.source.begin(ORDERS, b"a")
+            await both.start()
+            await both.copied(1)
+            (partition,) = both.copier.mirror.topics[ORDERS].partitions
+            marker = batch.build_end_txn_marker(
+                commit=False, producer_id=0, producer_epoch=0, coordinator_epoch=0, timestamp=1, base_offset=1
+            )
+            request = AppendMirroredRequest(1000, [partition.to_append(1, 0, marker)])
+            (result,) = await both.target.retry(lambda client: client.append(0, request))
+            assert result.log_end == 2
+            assert "differ at offset 1" in await both.problem(Reason.DIVERGED)
+
+            await end(commit=True)
+            await both.source.produce(ORDERS, b"b")
+            await asyncio.sleep(3)
+            assert reasons(await both.inspect()) == {ORDERS: [Reason.DIVERGED]}
+            assert await both.target.offset(ORDERS) == 2
+
+    run(scenario())
+
+
+def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_path):
+    settings = {"cleanup.policy": "compact", "segment.ms": "100", "delete.retention.ms": "1000"}
+    settings |= {"min.cleanable.dirty.ratio": "0"}
+
+    async def scenario():
+        async with pair(tmp_path, log_cleaner_backoff_ms="500") as both:
+            source = both.source
+            for name in ("shop.gone", "shop.whole"):
+                await source.create(name, 1, settings)
+                await source.produce(name, b"value", key=b"key")
+            await both.start()
+            await both.copied(1, 1)
+            await both.kill()
+            await source.produce("shop.gone", None, key=b"key")
+            for number in range(6):
+                await asyncio.sleep(1)
+                for name in ("shop.gone", "shop.whole"):
+                    await source.produce(name, b"value", key=b"%d" % number)
+            await eventually(lambda: source.read("shop.gone"), lambda records: records[0].offset == 2)
+
+            await both.start()
+            assert "shop.gone-0" in await both.problem(Reason.TOMBSTONES_MAY_BE_MISSING)
+            await both.copied(1, 7)
+
+    run(scenario())
+
+
+def test_the_copier_reads_its_settings_again_after_a_failure(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            files = []
+
+            def load():
+                if not files:
+                    raise click.ClickException("client.properties: No such file or directory")
+                return files[0]
+
+            copier = Copier(
+                SPEC, load, lambda: both.target.endpoint, network=both.network.of("copier"), clock=both.clock
+            )
+            await both.run(copier)
+            assert "client.properties" in await both.problem(Reason.SOURCE_UNAVAILABLE)
+            files.append(both.source.endpoint)
+            await both.copied(0)
+
+    run(scenario())
