@@ -44,6 +44,7 @@ Use an idle Linux machine with 30 GB of free disk space. The first four commands
 | `make e2e-lab`, then `python -m e2e.outputs --measured` | Kubernetes |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
 | `python -m benchmarks.verification` | CPU per GB of verifying uploads |
+| `python -m benchmarks.mirror` | CPU per GB of a mirror and of MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.regression COMMIT` | CPU per request, as a ratio to an earlier commit |
 | `python -m benchmarks.partitions_regression COMMIT` | the same for failovers and new topics, at 10,000 partitions |
 """

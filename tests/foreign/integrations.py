@@ -28,11 +28,11 @@ _JVM_TIMEOUT_S = 400.0
 
 
 class SecuredCluster(DevCluster):
-    """One broker with TLS, passwords and ACLs. Clients of the plain listener at `bootstrap` are super users."""
+    """Brokers with TLS, passwords and ACLs. Clients of the plain listener at `bootstrap` are super users."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, brokers: int = 1) -> None:
         directory.mkdir()
-        self._address = f"localhost:{reserve_ports()}"
+        self._address = f"localhost:{reserve_ports(brokers)}"
         self._authority = Authority(directory)
         certificate = self._authority.issue("server", "localhost")
         settings = {
@@ -44,7 +44,9 @@ class SecuredCluster(DevCluster):
             "group.initial.rebalance.delay.ms": "0",
         }
         options = [f"--config={key}={value}" for key, value in settings.items()]
-        super().__init__(directory / "data", options=(f"--listener=SASL_SSL://{self._address}", *options))
+        super().__init__(
+            directory / "data", brokers=brokers, options=(f"--listener=SASL_SSL://{self._address}", *options)
+        )
 
     def apply(self, manifests: str) -> None:
         """Apply Users and Topics, with one replica instead of three."""
@@ -58,6 +60,13 @@ class SecuredCluster(DevCluster):
         login = parse_jaas(parse_properties(file.read_text())["sasl.jaas.config"])
         ca = Path(self._authority.ca_path).read_text()
         return client_settings(user, login.options["password"], Connection(self._address, "SASL_SSL", "", ca))
+
+    def client(self, user: str) -> dict[str, str]:
+        """Return a User's settings for librdkafka."""
+        secret = self.secret(user)
+        names = {"sasl.username": "username", "sasl.password": "password", "ssl.ca.pem": "ca.crt"}
+        names |= {name: name for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism")}
+        return {name: secret[key] for name, key in names.items()}
 
     def denials(self) -> list[str]:
         """Return the log lines about denied requests."""

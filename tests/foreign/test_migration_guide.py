@@ -1,13 +1,13 @@
 """The migration guide moves a topic and a consumer group from Apache Kafka to Strandline and back.
 
-The configuration, the Users, the ACLs and the commands come from the page. Deleted records and transactions give
-each record different offsets in the two clusters, so the group continues at the right record only with translated offsets.
+The configuration, the Users, the ACLs and the commands come from the page. A mirror keeps the offsets. On the way back,
+MirrorMaker drops aborted records, so the group continues at the right record only with translated offsets.
 """
 
 from __future__ import annotations
 
-import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -22,7 +22,7 @@ from tests.foreign.integrations import MANIFESTS, SecuredCluster, startup_settin
 from tests.foreign.java_programs import JavaProgram
 from tests.harness import pages
 from tests.harness.commands import strandline
-from tests.harness.kafka_tools import ACLS, TOOLS
+from tests.harness.kafka_tools import ACLS
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
@@ -31,14 +31,14 @@ from strandline_operator.controller.user_passwords import Connection, client_set
 
 pytestmark = pytest.mark.foreign
 PAGE = "docs/guides/migration.md"
-TOPIC, GROUP = "orders", "billing"
+TOPIC, GROUP = "shop.orders", "shop.billing"
 PARTITIONS = [TopicPartition(TOPIC, index) for index in range(3)]
 PASSWORD = "mirror"
 BATCH_RECORDS = 300
 
 
 class SecuredKafka(Kafka):
-    """Kafka with ACLs and the user `mirrormaker`. Clients of the plain listener at `bootstrap` are super users."""
+    """Kafka with ACLs and two users. Clients of the plain listener at `bootstrap` are super users."""
 
     def prepare(self) -> None:
         self.port, self.client_port, controller = (reserve_ports() for _ in range(3))
@@ -58,8 +58,11 @@ class SecuredKafka(Kafka):
             "offsets.topic.num.partitions": "1",
             "transaction.state.log.num.partitions": "1",
         }
-        user = f"SCRAM-SHA-512=[name=mirrormaker,password={PASSWORD}]"
-        self.format(settings, new_cluster_id(), "--standalone", "--add-scram", user)
+        users = [
+            f"--add-scram=SCRAM-SHA-512=[name={name},password={PASSWORD}]"
+            for name in ("mirror", "mirrormaker")
+        ]
+        self.format(settings, new_cluster_id(), "--standalone", *users)
 
     def _command(self) -> list[str]:
         jvm = ("-Xmx512M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
@@ -73,25 +76,28 @@ class Migration:
         self.directory, self.kafka, self.target = directory, kafka, target
         self.written: list[str] = []
         self.processed: set[str] = set()
-        for name in ("kafka", "strandline"):
-            (directory / f"{name}-admin.properties").write_text("security.protocol=PLAINTEXT\n")
+        (directory / "kafka-admin.properties").write_text("security.protocol=PLAINTEXT\n")
 
-    def run_tools(self, main_class: str, text: str, selection: slice = slice(None)) -> None:
+    def run_tools(self, main_class: str, text: str) -> None:
         """Run the page's commands that contain `text` with one of Kafka's tools."""
-        lines = [one.line for one in pages.commands(PAGE) if text in one.line][selection]
+        lines = [one.line for one in pages.commands(PAGE) if text in one.line]
         assert lines
         for line in lines:
-            line = line.replace("$KAFKA", self.kafka.bootstrap).replace("$STRANDLINE", self.target.bootstrap)
+            line = line.replace("$KAFKA", self.kafka.bootstrap)
             line = line.replace("--command-config ", f"--command-config {self.directory}/")
             run_tool(main_class, shlex.split(line.replace("\\\n", ""))[1:], own_jvm=True)
 
     def succeeds(self, start: str) -> bool:
-        """Run the page's command that begins with `start`."""
-        (line,) = (one.line for one in pages.commands(PAGE) if one.line.startswith(start))
-        addresses = f"KAFKA={self.kafka.bootstrap} STRANDLINE={self.target.bootstrap}"
-        done = pages.run(self.directory, f"{addresses}; {line}")
-        show(f"$ {line}\n{done.stdout}{done.stderr}")
-        return done.returncode == 0
+        """Run the page's command that begins with `start`, and return whether it prints what the page shows."""
+        (command,) = (one for one in pages.commands(PAGE) if one.line.startswith(start))
+        done = pages.run(self.directory, command.line)
+        show(f"$ {command.line}\n{done.stdout}{done.stderr}")
+        return done.returncode == 0 and any(
+            map(
+                command.matches,
+                (done.stdout, done.stderr + done.stdout, done.stdout.partition("\n\n")[0] + "\n"),
+            )
+        )
 
     def mirror_maker(self, name: str, properties: str) -> JavaProgram:
         """Return MirrorMaker as the Deployment would start it, but with one replica for each topic."""
@@ -139,13 +145,6 @@ class Migration:
         assert self.processed == set(self.written)
         return repeats
 
-    def billing_on_strandline(self) -> dict[str, str]:
-        """Return the client settings from the Secret of the User `billing`."""
-        secret = self.target.secret("billing")
-        names = {"sasl.username": "username", "sasl.password": "password", "ssl.ca.pem": "ca.crt"}
-        names |= {name: name for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism")}
-        return {name: secret[key] for name, key in names.items()}
-
 
 def committed(bootstrap: str) -> list[int]:
     """Return the group's offset for each partition, which is negative if there is none."""
@@ -174,7 +173,9 @@ def has_records(bootstrap: str, count: int) -> bool:
 def create_source_topic(bootstrap: str) -> None:
     """Create the topic with a log that starts at offset 1,000."""
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    topic = NewTopic(TOPIC, len(PARTITIONS), config={"retention.ms": "2592000000"})
+    topic = NewTopic(
+        TOPIC, len(PARTITIONS), config={"retention.ms": "2592000000", "min.insync.replicas": "1"}
+    )
     admin.create_topics([topic], request_timeout=HANG_TIMEOUT_S)[TOPIC].result()
     producer = Producer({"bootstrap.servers": bootstrap})
     for number in range(3_000):
@@ -201,32 +202,35 @@ def migration(tmp_path: Path) -> Iterator[Migration]:
 
 
 def move_to_strandline(migration: Migration) -> None:
-    kafka, target = migration.kafka.bootstrap, migration.target.bootstrap
-    migration.run_tools(ACLS, "--add", slice(2))
-    for name in ("billing.yaml", "mirrormaker.yaml"):
-        migration.target.apply(pages.listing(PAGE, name))
-    with migration.mirror_maker("forward", pages.listing(PAGE, "mm2.properties")) as mirror_maker:
-        wait_while_running(mirror_maker, lambda: has_records(target, len(migration.written)))
-        wait_while_running(mirror_maker, lambda: has_no_lag(target))
-
-        # The group has stopped in Kafka, and the producers continue there.
-        migration.produce(kafka)
-        assert migration.succeeds("strandline groups describe")
-        show(f"offsets: {committed(kafka)} in Kafka, {committed(target)} in Strandline")
-        assert migration.consume(migration.billing_on_strandline()) == 0
-
-        migration.produce(kafka)
-        wait_while_running(mirror_maker, lambda: migration.succeeds("last()"))
-        assert records(target, "-X", "isolation.level=read_uncommitted") == records(kafka)
-        migration.run_tools(f"{TOOLS}.consumer.group.ConsumerGroupCommand", "--reset-offsets")
+    kafka, target, directory = migration.kafka.bootstrap, migration.target.bootstrap, migration.directory
+    migration.target.apply(pages.listing(PAGE, "mirror-user.yaml"))
+    source = client_settings(
+        "mirror", PASSWORD, Connection(f"{HOST}:{migration.kafka.client_port}", "SASL_PLAINTEXT")
+    )
+    (directory / "kafka.properties").write_text(source["client.properties"])
+    (directory / "strandline.properties").write_text(migration.target.secret("mirror")["client.properties"])
+    (directory / "mirror.yaml").write_text(pages.listing(PAGE, "mirror.yaml"))
+    assert not migration.succeeds("strandline mirror plan"), "the user has no permissions yet"
+    migration.run_tools(ACLS, "User:mirror ")
+    assert migration.succeeds("strandline mirror plan")
+    (line,) = (one.line for one in pages.commands(PAGE) if one.line.startswith("strandline mirror run"))
+    with subprocess.Popen(shlex.split(line), cwd=directory, env=pages.environment()) as copier:
+        try:
+            migration.produce(kafka)
+            wait_for(lambda: migration.succeeds("strandline mirror status"))
+            assert migration.succeeds("strandline mirror promote shop. --wait")
+        finally:
+            copier.terminate()
+    assert copier.returncode == 0
+    assert committed(target) == committed(kafka)
+    assert records(target) == records(kafka)
 
 
 def move_back_to_kafka(migration: Migration) -> None:
     kafka, target = migration.kafka.bootstrap, migration.target.bootstrap
-    migration.run_tools(ACLS, "--add", slice(2, None))
-    properties = re.sub(r"(?m)^kafka->strandline.*\n", "", pages.listing(PAGE, "mm2.properties"))
-    properties += pages.listing(PAGE, "the reverse direction")
-    with migration.mirror_maker("reverse", properties) as mirror_maker:
+    migration.run_tools(ACLS, "User:mirrormaker ")
+    migration.target.apply(pages.listing(PAGE, "mirrormaker.yaml"))
+    with migration.mirror_maker("reverse", pages.listing(PAGE, "mm2.properties")) as mirror_maker:
         wait_while_running(mirror_maker, lambda: has_records(kafka, len(migration.written)))
         wait_while_running(mirror_maker, lambda: has_no_lag(kafka))
         migration.produce(target)
@@ -246,7 +250,7 @@ def test_a_group_moves_to_strandline_and_back_without_skipping_a_record(migratio
     assert settings.result()["retention.ms"].value == "2592000000"
     migration.produce(target)
     assert not migration.succeeds("last()")
-    assert migration.consume(migration.billing_on_strandline()) == 0
+    assert migration.consume({"bootstrap.servers": target}) == 0
 
     move_back_to_kafka(migration)
     assert records(kafka) == records(target)
