@@ -12,6 +12,7 @@ TEST_NAMESPACES = (
     "strandline-pods",
     "strandline-recovery",
     "strandline-staging",
+    "strandline-suspension",
     "shop",
     "billing",
     "kafka",

@@ -16,9 +16,9 @@ PARTITIONS = 3
 _TIMEOUT_S = 120.0
 
 
-def transactional_producer(bootstrap: str, transactional_id: str) -> Producer:
-    """Return a producer whose transactions may stay open for 15 minutes."""
-    settings = {"transactional.id": transactional_id, "transaction.timeout.ms": 900_000}
+def transactional_producer(bootstrap: str, transactional_id: str, timeout_ms: int = 900_000) -> Producer:
+    """Return a producer whose transactions may stay open for `timeout_ms`."""
+    settings = {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
     producer = Producer(CLIENT | settings | {"bootstrap.servers": bootstrap})
     _retry(producer.init_transactions)
     return producer

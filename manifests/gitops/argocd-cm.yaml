@@ -25,6 +25,9 @@ data:
       -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
+    elseif ready ~= nil and ready.reason == "Suspended" then
+      health.status = "Suspended"
+      health.message = ready.message
     elseif ready ~= nil and ready.status == "True" then
       -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"
@@ -57,6 +60,9 @@ data:
       -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
+    elseif ready ~= nil and ready.reason == "Suspended" then
+      health.status = "Suspended"
+      health.message = ready.message
     elseif ready ~= nil and ready.status == "True" then
       -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"
@@ -89,6 +95,9 @@ data:
       -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
+    elseif ready ~= nil and ready.reason == "Suspended" then
+      health.status = "Suspended"
+      health.message = ready.message
     elseif ready ~= nil and ready.status == "True" then
       -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"

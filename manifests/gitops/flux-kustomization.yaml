@@ -1,7 +1,8 @@
 # Flux understands Ready, Reconciling, Stalled and observedGeneration, so `wait: true` is sufficient.
 #
 # A change then completes when every broker runs it, because Reconciling is true during a rolling update. The optional
-# `healthCheckExprs` (Flux 2.5 or newer) report a Cluster as healthy as soon as it serves clients.
+# `healthCheckExprs` (Flux 2.5 or newer) report a Cluster as healthy as soon as it serves clients. They are needed for
+# `spec.suspended`, because Flux would otherwise wait for the Cluster and its Topics to become ready.
 apiVersion: kustomize.toolkit.fluxcd.io/v1
 kind: Kustomization
 metadata:
@@ -20,12 +21,17 @@ spec:
   healthCheckExprs:
     - apiVersion: strandline.io/v1alpha1
       kind: Cluster
-      inProgress: >-
+      inProgress: &inProgress >-
         !has(status.conditions) || status.observedGeneration != metadata.generation
         || status.conditions.exists(c, c.type == 'Reconciling' && c.status == 'True')
         && status.conditions.exists(c, c.type == 'Ready' && c.status == 'False')
-      failed: >-
+      failed: &failed >-
         has(status.conditions) && status.conditions.exists(c, c.type == 'Stalled' && c.status == 'True')
-      current: >-
+      current: &current >-
         has(status.conditions) && status.observedGeneration == metadata.generation
-        && status.conditions.exists(c, c.type == 'Ready' && c.status == 'True')
+        && status.conditions.exists(c, c.type == 'Ready' && (c.status == 'True' || c.reason == 'Suspended'))
+    - apiVersion: strandline.io/v1alpha1
+      kind: Topic
+      inProgress: *inProgress
+      failed: *failed
+      current: *current

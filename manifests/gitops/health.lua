@@ -18,6 +18,9 @@ if stalled ~= nil and stalled.status == "True" then
   -- This state persists until a user intervenes.
   health.status = "Degraded"
   health.message = stalled.message
+elseif ready ~= nil and ready.reason == "Suspended" then
+  health.status = "Suspended"
+  health.message = ready.message
 elseif ready ~= nil and ready.status == "True" then
   -- Clients are also served during rolling restarts and partition moves.
   health.status = "Healthy"

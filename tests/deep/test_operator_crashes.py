@@ -1,8 +1,9 @@
-"""The operator is killed or paused at each of its writes while a Cluster shrinks and grows."""
+"""The operator is killed or paused at each of its writes while a Cluster shrinks and grows, or is suspended."""
 
 from __future__ import annotations
 
 import asyncio
+from itertools import product
 
 import pytest
 from tests.harness.operator.kopf_app.scaling_stage import (
@@ -12,7 +13,10 @@ from tests.harness.operator.kopf_app.scaling_stage import (
     down_and_up,
     staged,
 )
+from tests.harness.operator.kopf_app.suspending import suspend, until, wake
 from tests.harness.search import sample
+
+from strandline_broker.cluster.transitions import is_reassigning
 
 
 @pytest.mark.parametrize("write", sample(WRITES, in_slice=6))
@@ -40,3 +44,22 @@ def test_stale_writes_of_another_operator_remove_no_broker(write: int) -> None:
         await stage.until_scaled(5)
 
     staged(scenario, pause_at=write)
+
+
+@pytest.mark.parametrize(
+    ("write", "how"), sample(product(range(20, 50), ("kill_at", "pause_at")), in_slice=1)
+)
+def test_a_scale_down_continues_after_a_suspension(write: int, how: str) -> None:
+    """A paused operator resumes after the wake. Its stale writes must not stop the brokers again."""
+
+    async def scenario(stage: Stage) -> list[int]:
+        await stage.scale(3)
+        await until(lambda: any(is_reassigning(state) for part in stage.parts() for state in part.partitions))
+        await suspend(stage)
+        await wake(stage)
+        await until(lambda: len(stage.pods()) == 5)
+        stage.operators[0].resume()
+        await stage.until_scaled(3)
+        return stage.places
+
+    assert staged(scenario, **{how: write}) in ([5, 0, 5, 3], [5, 0, 5, 4, 3])

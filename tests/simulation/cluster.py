@@ -26,8 +26,9 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.store import Unavailable
+from strandline_broker.cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.scaling import broker_count, may_remove
+from strandline_operator.controller.scaling import may_remove, member_count
 from strandline_operator.controller.users import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
@@ -198,7 +199,7 @@ class Cluster:
         while True:
             running = sum(node.in_use for node in self.nodes)
             state, wanted = self._state(), self._wanted()
-            count = broker_count(state, wanted, running)
+            count = member_count(state, wanted, running)
             for node in self.nodes[running:count]:
                 self.journal.count("brokers added")
                 node.in_use = True
@@ -232,6 +233,11 @@ class Cluster:
     def _state(self) -> ClusterState | None:
         objects, _ = self.server.list_objects(CLUSTER_STATE)
         return ClusterState.from_object(objects[0]) if objects else None
+
+    @property
+    def suspension(self) -> Suspension:
+        """The stored state of `spec.suspended`."""
+        return suspension_of(self._state())
 
     def _wanted(self) -> int:
         (obj,), _ = self.server.list_objects(CLUSTER)

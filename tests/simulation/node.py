@@ -90,8 +90,8 @@ class Node:
         return self.broker is not None and self.broker.ready
 
     def start(self) -> None:
-        """Start the broker, unless it runs."""
-        if self.process is not None or not self.in_use:
+        """Start the broker, unless it runs or the cluster is suspended."""
+        if self.process is not None or not self.in_use or self.cluster.suspension.is_stopped:
             return
         self.lives += 1
         self.process = process = Process(self.loop, f"{self.host}.{self.lives}")

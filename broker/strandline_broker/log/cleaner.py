@@ -443,7 +443,8 @@ class LogCleaner:
         if log.failed:
             return
         try:
-            apply_retention(log, self._clock.now_ms(), self._high_watermark_of(log))
+            delay_ms = self._logs.retention_delay_ms(log)
+            apply_retention(log, self._clock.now_ms(), self._high_watermark_of(log), delay_ms)
         except KafkaError as error:
             logger.error("retention failed for %s: %s", log.directory, error)
         if log.wants_sync and not log.failed:

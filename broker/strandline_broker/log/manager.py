@@ -138,6 +138,8 @@ class LogManager:
         """Schedules syncs for the logs that are opened from now on, normally `Flusher.request`."""
         self.request_changes: Callable[[Log], object] | None = None
         """Schedules the file changes of the logs that are opened from now on. If None, the changes run inline."""
+        self.retention_delay_ms: Callable[[Log], int] = lambda log: 0
+        """Returns the time that does not count towards the age of a log's records. A full disk ignores it."""
         self.spares = Spares(disk, root)
         self.checkpoint_lock = threading.Lock()
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
@@ -605,7 +607,7 @@ class LogManager:
                 continue  # a thread may be reopening the log
             try:
                 log.roll_if_older(now_ms, log.config.roll_ms)
-                apply_retention(log, now_ms, high_watermark_of(log))
+                apply_retention(log, now_ms, high_watermark_of(log), self.retention_delay_ms(log))
             except KafkaError as error:
                 logger.error("retention failed for %s: %s", log.directory, error)
             log.producers.expire(now_ms)

@@ -44,14 +44,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
+def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 0) -> int:
     """Start deleting the segments that time, size or the log start make obsolete; return their size.
 
-    Does nothing during a cleaning; the cleaner calls it afterwards. Raises KafkaError(KAFKA_STORAGE_ERROR).
+    Records count as `delay_ms` younger. Does nothing during a cleaning; the cleaner calls it afterwards. Raises
+    KafkaError(KAFKA_STORAGE_ERROR).
     """
     if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
         return 0
-    count = _checked_segments(log, obsolete_segments(log, now_ms, high_watermark))
+    count = _checked_segments(log, obsolete_segments(log, now_ms - delay_ms, high_watermark))
     if count == 0:
         return 0
     if count == len(log.segments) and not log.roll(now_ms):

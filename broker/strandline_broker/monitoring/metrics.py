@@ -32,6 +32,7 @@ from prometheus_client.registry import Collector
 
 from strandline_broker import limits
 from strandline_broker.cluster.restore_points import points_of
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.problem_report import count_problems
 from strandline_broker.monitoring.reports import TopicTier
@@ -927,13 +928,21 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     ),
 )
 
+
+def _point_age_s(broker: Broker) -> float:
+    now_ms, state = broker.clock.now_ms(), broker.view.state
+    age_ms = points_of(state).age_ms(now_ms)
+    return (age_ms - suspension_of(state).stopped_ms(now_ms, after_ms=now_ms - age_ms)) / 1000
+
+
 # Read from a broker only while restore points are on.
 _POINTS: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_restore_point_age_seconds",
         _GAUGE,
-        "Age of the cluster's newest restore point, or the time since points were turned on. Absent while they are off.",
-        lambda broker: points_of(broker.view.state).age_ms(broker.clock.now_ms()) / 1000,
+        "Age of the cluster's newest restore point, or the time since points were turned on, without the time of a "
+        "suspension. Absent while they are off.",
+        _point_age_s,
     ),
     _Row(
         "strandline_restore_point_interval_seconds",

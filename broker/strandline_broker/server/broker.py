@@ -41,6 +41,7 @@ from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.cluster.formats import FORMAT_VERSION
 from strandline_broker.cluster.model import BrokerPhase, ReplicaRef
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
@@ -183,6 +184,7 @@ class Broker:
         self.storage = self._watch_storage()
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
+        self.logs.retention_delay_ms = self._retention_delay_ms
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
         self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
@@ -643,6 +645,12 @@ class Broker:
             self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
             await self.file_worker.wait()
         await self.replicas.purge()
+
+    def _retention_delay_ms(self, log: Log) -> int:
+        """Return the delay of retention after a suspension. Local copies of tiered records need none."""
+        if log.tier is not None:
+            return 0
+        return suspension_of(self.view.state).retention_delay_ms(self.clock.now_ms(), log.config.retention_ms)
 
     async def _retire(self) -> None:
         await self._registration.retire(self.view, self.replicas)

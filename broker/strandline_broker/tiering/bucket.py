@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
+from strandline_broker.cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_broker.config.broker import DIRECTORY_PREFIX
 from strandline_broker.errors import IdentityError, KafkaError
 from strandline_broker.problems import Problems
@@ -76,8 +77,6 @@ RESTART_AFTER_S = 30.0
 """Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
 """Retention is applied once in this many polls."""
-RETENTION_PAUSE_MS = 24 * 3_600_000
-"""The longest pause of retention by time after a restore (design 7.7)."""
 UPLOADS_PER_PARTITION = 2
 MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
@@ -180,6 +179,7 @@ class Tiering:
         threads: Threads,
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
+        suspension: Callable[[], Suspension] = Suspension,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
         problems: Problems | None = None,
@@ -218,6 +218,7 @@ class Tiering:
         self._closing: dict[asyncio.Task[None], None] = {}
         self._polls = 0
         self._restored_at_ms = restored_at_ms
+        self._suspension = suspension
         self._protects_compacted = False
         self._cache_executor = threads.pool("tier-cache")
         self.reader = BucketReader(
@@ -284,6 +285,7 @@ class Tiering:
             threads=threads,
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
+            suspension=lambda: suspension_of(view.state),
             purged_ids=lambda: view.purged_ids,
             may_lose_records=partial(_allows_unclean_elections, view),
             problems=problems,
@@ -489,7 +491,9 @@ class Tiering:
     def _retention_time_ms(self, retention_ms: int) -> int:
         """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread."""
         now_ms = self._clock.now_ms()
-        return 0 if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS) else now_ms
+        if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS):
+            return 0
+        return now_ms - self._suspension().retention_delay_ms(now_ms, retention_ms)
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 

@@ -129,6 +129,11 @@ spec:
                   type: string
                   enum: [Automatic, Manual]
                   default: Automatic
+                suspended:
+                  description: >-
+                    Whether to flush and then stop all brokers. Volumes, Services and all data stay, and the brokers start
+                    again when this is false or unset. A change of replicas takes effect only then.
+                  type: boolean
                 cordonedBrokers:
                   description: Ids of brokers that receive no new partitions. They keep their current partitions.
                   type: array

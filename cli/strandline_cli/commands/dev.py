@@ -179,7 +179,7 @@ def dev(
             kafka_port=plain_address[1] if plain_address else None,
         )
         _print_warnings(options)
-        for process in (processes := make_processes(options)):
+        for process in (processes := [] if stored.suspended else make_processes(options)):
             process.start()
         from strandline_cli.dev.session import run_session
 

@@ -57,6 +57,7 @@ PLAN_TIMEOUT_S = 15.0
 REJECTION_RETRY_S = 12.0
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
+_SUSPENDED = "the cluster is suspended; wake it by applying its Cluster with suspended: false"
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
 _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
 
@@ -242,6 +243,8 @@ def rebalance(
         session = _Session(store, DataDir(data_dir), output)
         if not session.running:
             raise click.ClickException(session.not_running())
+        if (await session.read_snapshot()).cluster.suspended:
+            raise click.ClickException(_SUSPENDED)
         if cancel:
             await session.cancel()
             return
@@ -436,12 +439,11 @@ class _Session:
 
     async def follow(self, old: Cluster, new: Cluster, *, wait: bool) -> None:
         """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
-        if not self.running:
+        if not self.running or new.suspended:
+            obstacle = _SUSPENDED if self.running else self.not_running()
             if wait:
-                raise click.ClickException(
-                    f"{self.not_running()}: the change is stored and takes effect then"
-                )
-            self.report(f"{self.not_running()}: the change takes effect then")
+                raise click.ClickException(f"{obstacle}: the change is stored and takes effect then")
+            self.report(f"{obstacle}: the change takes effect then")
             return
         started_s = time.monotonic()
         snapshot = await self.read_snapshot()

@@ -73,6 +73,7 @@ def flush(
     Exits with 0 when everything that was committed before the request is in the bucket. Otherwise it names what is missing
     and exits with 1, and the brokers keep trying. Stop your applications first if a restore must preserve exactly-once.
     """
+    from strandline_broker.cluster.model import CLUSTER, Cluster
     from strandline_broker.cluster.store import NotFound, StoreError
     from strandline_operator.controller.flush import request_flush
 
@@ -83,6 +84,10 @@ def flush(
     async def run() -> FlushStatus:
         opening = _in_dev(data_dir) if cluster_name is None else _in_kubernetes(namespace, cluster_name)
         async with opening as (store, name):
+            if Cluster.from_object(await store.get(CLUSTER, name)).suspended:
+                raise click.ClickException(
+                    f"the Cluster {name} is suspended; its condition Suspended says what the bucket holds"
+                )
             return await request_flush(
                 store,
                 name,

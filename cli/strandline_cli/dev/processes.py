@@ -124,6 +124,8 @@ def make_processes(options: DevOptions) -> list[BrokerProcess]:
 
 def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
     """Return an additional broker process, without starting it. Raises LayoutError if its ports are in use."""
+    if broker_id < len(options.ports):  # Its ports are still reserved, and its clients know them.
+        return make_process(options, broker_id, options.ports[broker_id])
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     kafka_port = options.port if options.kafka_port is None else options.kafka_port
     (ports,) = choose_ports(
@@ -230,6 +232,7 @@ class Stored(NamedTuple):
 
     `cluster_id` is empty until the cluster has partitions. `tiering` is the Cluster's `spec.tiering`.
     `scale_down_problem` explains why the requested number of brokers is too low; the cluster then keeps its size.
+    No broker starts if the cluster is `suspended`.
     """
 
     cluster: str
@@ -239,6 +242,7 @@ class Stored(NamedTuple):
     tiering: Mapping[str, str] = MappingProxyType({})
     scale_down_problem: str = ""
     scale_down_warning: str = ""
+    suspended: bool = False
 
 
 def read_stored(layout: DataDir, wanted: int | None) -> Stored:
@@ -253,6 +257,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
     from strandline_broker.cluster.model import LEASE
     from strandline_broker.cluster.sqlite_store import SqliteStore
     from strandline_broker.cluster.store import StoreError
+    from strandline_broker.cluster.suspension import suspension_of
     from strandline_cli.store.scale_check import (
         brokers_with_replicas,
         scale_down_problem,
@@ -260,7 +265,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
     )
     from strandline_cli.store.stored_cluster import read_world
     from strandline_cli.store.summary import read_leases
-    from strandline_operator.controller.scaling import broker_count
+    from strandline_operator.controller.scaling import member_count
 
     async def read() -> Stored:
         store = SqliteStore(layout.store_file)
@@ -280,12 +285,13 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
         )
         return Stored(
             world.cluster_name,
-            broker_count(world.state, wanted if wanted and not problem else kept, known),
+            member_count(world.state, wanted if wanted and not problem else kept, known),
             {lease.broker_id: lease.incarnation for lease in leases},
             world.state.cluster_id if world.state is not None and world.sets else "",
             (cluster.spec.get("tiering") if cluster is not None else None) or {},
             problem,
             warning,
+            suspension_of(world.state).is_stopped,
         )
 
     try:

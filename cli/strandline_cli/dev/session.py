@@ -4,7 +4,7 @@
 
 The processes follow `Cluster.spec.replicas` like the pods of a StatefulSet. A new broker starts at once, and a leaving
 broker runs until `may_remove` allows it to stop. Its directory stays. It holds no partition and may be deleted, and the
-broker reuses it if it returns.
+broker reuses it if it returns. While the Cluster is suspended, only the controllers run.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.cluster.view import Change, ClusterView
 from strandline_broker.config.listeners import parse_protocol_map
 from strandline_broker.seams.collector import raise_gc_threshold
@@ -217,7 +218,7 @@ class DevSession:
                 old = await self.store.get(CLUSTER, name)
             except NotFound:
                 tiering = self._options.tiering
-                count = len(self.supervisor.processes)
+                count = len(self._options.ports)
                 spec = {
                     "replicas": count,
                     "kafkaAdmin": "All",
@@ -284,6 +285,8 @@ class DevSession:
             except LayoutError as error:
                 self._fail(str(error))
                 return
+        if view.cluster is not None and view.cluster.suspended:
+            self.note("the cluster is suspended; apply its Cluster with suspended: false to wake it")
         await view.wait_until(self._all_brokers_run)
         await self.controller.quiet.wait()
         self._ready = True
@@ -328,6 +331,8 @@ class DevSession:
     def _all_brokers_run(self, view: ClusterView) -> bool:
         """Return whether all desired brokers serve and, after the first `ready`, all surplus brokers are gone."""
         if view.cluster is None or (self._ready and len(self.supervisor.processes) > view.cluster.replicas):
+            return False
+        if view.cluster.suspended or suspension_of(view.state).is_stopped:
             return False
         leases = view.leases
         return all(
@@ -377,13 +382,16 @@ class DevSession:
         if view.cluster is None or self._end.is_set():
             return None
         processes = self.supervisor.processes
+        is_stopped = suspension_of(view.state).is_stopped
+        if is_stopped:
+            self._announced = []  # The wake prints another `ready` line.
         for process in reversed(processes[:]):
-            if may_remove(view.state, process.broker_id):
+            if is_stopped or may_remove(view.state, process.broker_id):
                 self.supervisor.end(process, STOP_DEADLINE_S)
         problem = ""
-        for broker_id in range(
-            len(processes), broker_count(view.state, view.cluster.replicas, len(processes))
-        ):
+        count = broker_count(view.state, view.cluster.replicas, len(processes))
+        # Brokers exit in any order, so the ids have gaps until the last one has exited.
+        for broker_id in () if any(one.ending for one in processes) else range(len(processes), count):
             try:
                 process = make_next_process(self._options, broker_id)
             except LayoutError as error:
@@ -401,9 +409,10 @@ class DevSession:
 
     def _broker_gone(self, process: BrokerProcess) -> None:
         folder = self._options.data_dir.broker_dir(process.broker_id)
-        self.note(
-            f"broker {process.broker_id} has left the cluster; {folder} has no partitions and may be deleted"
-        )
+        if may_remove(self.controller.view.state, process.broker_id):
+            self.note(
+                f"broker {process.broker_id} has left the cluster; {folder} has no partitions and may be deleted"
+            )
         self._scale.set()
 
     def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:

@@ -354,6 +354,8 @@ def problems(objects: Iterable[Object]) -> list[str]:
     seen: set[str] = set()  # The Cluster and a Topic may report the same problem.
     for obj in objects:
         status = obj.get("status") or {}
+        if obj["kind"] == TOPIC and condition(status, "Ready").get("reason") == Reason.SUSPENDED:
+            continue  # The Cluster's line covers all topics.
         entries = status.get("problems") or ()
         messages = [describe(entry) for entry in entries]
         # Conditions repeat these entries.

@@ -52,6 +52,9 @@ class Reason(StrEnum):
     REQUEST_REFUSED = "RequestRefused"
     TOPOLOGY_KEY_REFUSED = "TopologyKeyRefused"
     PAUSED = "Paused"
+    SUSPENDING = "Suspending"
+    SUSPENDED = "Suspended"
+    WAKING = "Waking"
     ROLLING_UPDATE = "RollingUpdate"
     VOLUMES_GROWING = "VolumesGrowing"
     VOLUMES_CANNOT_GROW = "VolumesCannotGrow"
@@ -87,7 +90,7 @@ class Problem:
     `stalled` means that a user must act. With `ready` the object stays ready, and with `note` it is not reconciling either.
     `own_condition` adds a condition of the problem's type. `shown_in_ready` adds the problem to the message of `Ready` even
     if the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running. `unknown`
-    makes `Ready` Unknown unless another problem makes it False.
+    makes `Ready` Unknown unless another problem makes it False. An `idle` object is neither ready nor reconciling.
     """
 
     reason: Reason
@@ -99,6 +102,7 @@ class Problem:
     shown_in_ready: bool = False
     broker: int | None = None
     unknown: bool = False
+    idle: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +184,7 @@ def conditions(
     concerns: list[Finding | Problem] = [one for one in findings if one.holds is False]
     found = sorted(problems, key=lambda t: not t.stalled)
     stalled = next((t for t in found if t.stalled), None)
-    working = next((t for t in found if not (t.stalled or t.note)), None)
+    working = next((t for t in found if not (t.stalled or t.note or t.idle)), None)
     first = next((t for t in found if not (t.ready or t.note)), None)
     is_ready: bool | None = first is None
     if first is None and (first := next((t for t in found if t.unknown), None)) is not None:

@@ -29,7 +29,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.tenancy import Usage
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller import restore, tenants
+from strandline_operator.controller import restore, suspension, tenants
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
@@ -118,9 +118,11 @@ class Decision:
 
 def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     """Return what to do, and change neither argument. `world.inventory.changed` must cover all changes since `previous`."""
+    world = suspension.restrict(world)
+    has_elections = not world.suspension.is_stopped
     names, cache = _select_topics(world, previous or DecisionCache())
     examined = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
-    if urgent := decide_urgent(world, filter(world.is_replicated, examined)):
+    if has_elections and (urgent := decide_urgent(world, filter(world.is_replicated, examined))):
         cache.pending = names
         return Decision(actions=[*urgent], quiet=False, cache=cache)
     decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
@@ -137,7 +139,10 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.unplanned = scaling.unplanned
     decision.factors = ChainMap(dict(internal.factors), cache.factors)
     decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
-    _decide_partitions(world, names, placer, decision, scaling.goals)
+    if has_elections:
+        _decide_partitions(world, names, placer, decision, scaling.goals)
+    suspending = suspension.decide_suspension(world)
+    decision.actions += suspending.actions
     purges, decision.purges_early = decide_purges(world, examined, placer)
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
@@ -146,7 +151,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         for sets in world.inventory.deleted.values()
         if sets.topic_id not in world.purged and not world.may_be_undeleted(sets)
     ]
-    times += [scaling.wake_at_ms] if scaling.wake_at_ms is not None else []
+    times += (at_ms for at_ms in (scaling.wake_at_ms, suspending.wake_at_ms) if at_ms is not None)
     decision.wake_at_ms = min(times, default=None)
     for name in names:
         served = _served(world, world.inventory.sets_named(name))
@@ -288,6 +293,7 @@ def _shared_inputs(world: World) -> object:
         world.format_version,
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
+        (world.suspension.is_stopped, world.suspension.brokers),
     )
 
 

@@ -189,7 +189,8 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         state,
         live=live,
         min_isr=slice_.min_insync_replicas,
-        unclean_allowed=slice_.unclean_leader_election,
+        # After a suspension, a missing in-sync replica is more likely slow than lost.
+        unclean_allowed=slice_.unclean_leader_election and not world.suspension.brokers,
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
         # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.

@@ -41,6 +41,7 @@ def _obstacle(world: World) -> str:
         return "there is no restore point"
     if world.leases and world.format_version < FORMAT_6:
         return "brokers of an earlier version do not keep the restore point"
-    if points.is_expired(world.now_ms):
+    # A point expires only for brokers that write after its time limit.
+    if points.is_expired(world.suspension.stopped_at_ms if world.suspension.is_stopped else world.now_ms):
         return f"the restore point of {format_time(points.taken_at_ms)} has expired"
     return ""

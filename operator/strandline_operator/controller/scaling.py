@@ -7,7 +7,8 @@
 A leaving broker gets no new replicas. `ClusterState.leaving` informs all controllers and brokers, and holds the round of
 the broker's retirement (`Leaving`). No write can test a PartitionSet and a StatefulSet together, so the broker itself
 confirms: once its Lease shows that it has retired, it serves nothing in this round, even if a partition is assigned to it.
-**Only `may_remove` decides whether its process, pod or volume may be removed.**
+**Only `may_remove` decides whether its process, pod or volume may be removed.** A suspension stops all brokers and removes
+none.
 
 `ClusterState.spreadOver` distinguishes new brokers from existing ones, so an upgrade of the operator moves nothing.
 """
@@ -29,6 +30,7 @@ from strandline_broker.cluster.model import (
     PartitionState,
     Rebalance,
 )
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.reassignments import blocker
@@ -47,11 +49,17 @@ def may_remove(state: ClusterState | None, broker_id: int) -> bool:
 
 
 def broker_count(state: ClusterState | None, wanted: int, running: int) -> int:
-    """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal.
+    """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal."""
+    return 0 if suspension_of(state).is_stopped else member_count(state, wanted, running)
+
+
+def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
+    """Return the number of brokers that belong to the cluster, even if a suspension has stopped them.
 
     Brokers are removed from the highest id down, as far as `may_remove` allows. A broker that is being removed does not
     return before it is gone. A leaving broker that is not running is started, so that it can be emptied.
     """
+    running = max(running, suspension_of(state).brokers)
     brokers = {*range(running), *(state.leaving if state is not None else ())}
     needed = max((broker_id for broker_id in brokers if not may_remove(state, broker_id)), default=-1) + 1
     return max(needed, min([wanted, *(broker_id for broker_id in brokers if broker_id >= needed)]))
@@ -62,7 +70,7 @@ def decide_scaling(world: World) -> Scaling:
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return Scaling()
-    if is_paused(cluster.meta):
+    if is_paused(cluster.meta) or cluster.suspended or world.suspension.phase:
         return Scaling()  # Running moves continue, and an empty broker is not removed.
     decision = Scaling()
     assigned = _Assignments(world)

@@ -25,7 +25,7 @@ from strandline_broker.cluster.model import (
     Topic,
 )
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
-from strandline_operator.controller import health, restore
+from strandline_operator.controller import health, restore, suspension
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import (
@@ -239,7 +239,7 @@ def topic_status(
     elif not found:
         found.append(Problem(Reason.CREATING, "partitions are being created", own_condition=False))
     status["conditions"] = conditions(
-        found,
+        suspension.topic_problems(world, found),
         ready_message="every partition has a leader",
         generation=topic.meta.generation,
         previous=topic.status.get("conditions") or (),
@@ -319,7 +319,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         "topics": sum(tally.topics.values()),
         **counts.status_fields(),
         "conditions": conditions(
-            problems,
+            suspension.cluster_problems(world, problems),
             findings=[*bucket_findings(world, tally.bucket.known), *restore.findings(world)],
             ready_message=f"{headcount} and every partition has a leader",
             generation=cluster.meta.generation,
@@ -416,6 +416,8 @@ def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
     """Return the bucket's conditions. `tiered` is the sum of all tiered topics."""
     if not _has_tiering(world):
         return [*_disk_pressure(world)]
+    if world.suspension.is_stopped:
+        return [Finding(kind, Reason.SUSPENDED, "no broker is running", holds=None) for kind in POSITIVE]
     entries = _cluster_entries(world)
     reachable = _unless_reported(_reachable(world), entries, (Reason.BUCKET_OPERATION_FAILING,))
     protected = _unless_reported(_protected(world, tiered), entries, _UNPROTECTED)

@@ -27,6 +27,7 @@ from strandline_broker.cluster.model import (
     parse_partitions,
 )
 from strandline_broker.cluster.placement import Load
+from strandline_broker.cluster.suspension import Suspension, suspension_of
 from strandline_broker.cluster.tenancy import (
     Labels,
     Tenancy,
@@ -324,6 +325,11 @@ class World:
     def format_version(self) -> int:
         """The highest format version that every broker supports, including brokers that are down."""
         return lowest_format_version(self.leases.values())
+
+    @cached_property
+    def suspension(self) -> Suspension:
+        """The state of `spec.suspended`."""
+        return suspension_of(self.state)
 
     @cached_property
     def tenancy(self) -> Tenancy:

@@ -5,7 +5,7 @@ owner. `Retain` leaves them for a later Cluster of the same name, and `Delete` r
 finalizer is released regardless, and an Event says what may be left.
 
 The brokers run until the finalizer is released. If the Cluster has a bucket, they first flush for `Retain`, or mark the
-cluster as deleted in the bucket for `Delete` (design 7.6).
+cluster as deleted in the bucket for `Delete` (design 7.6). A suspended Cluster is not woken for that.
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ from strandline_broker.cluster.model import (
     cluster_state_name,
 )
 from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.suspension import describe_flush, is_flushed
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -61,10 +63,16 @@ async def delete_cluster(
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
-    has_bucket = bool(cluster["spec"].get("tiering")) and not await _is_restoring(store, name)
+    state = await _read_state(store, name)
+    # A Cluster that waits for a restore has no brokers and no data of its own.
+    has_bucket = bool(cluster["spec"].get("tiering")) and not (state is not None and state.restoring)
+    is_stopped = suspension_of(state).is_stopped
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
         if has_bucket:
-            events.post(namespace, await flush_before_deletion(store, name), uid)
+            flushed = (
+                _flush_of_suspension(state, name) if is_stopped else await flush_before_deletion(store, name)
+            )
+            events.post(namespace, flushed, uid)
         if await _is_namespace_deleted(client, namespace):
             message = (
                 "the namespace is being deleted, and with it the PersistentVolumeClaims and the cluster's state, "
@@ -84,9 +92,10 @@ async def delete_cluster(
         return
     try:
         async with asyncio.timeout(DEADLINE_S):
-            if has_bucket and not await wait_for_deletion_mark(store, name, uid):
+            if has_bucket and (is_stopped or not await wait_for_deletion_mark(store, name, uid)):
+                when = "while it was suspended" if is_stopped else f"within {MARK_TIMEOUT_S:.0f} s"
                 message = (
-                    f"no broker marked the cluster as deleted in the bucket within {MARK_TIMEOUT_S:.0f} s, so a new "
+                    f"no broker marked the cluster as deleted in the bucket {when}, so a new "
                     "Cluster of this name with bootstrap.fromBucket may restore it"
                 )
                 events.post(namespace, Notice(CLUSTER, name, "DeletionNotMarked", message, warning=True), uid)
@@ -111,14 +120,20 @@ async def _is_namespace_deleted(client: KubernetesClient, namespace: str) -> boo
     return False
 
 
-async def _is_restoring(store: ClusterStore, name: str) -> bool:
-    """Whether the Cluster is known to wait for a restore. It then has no brokers and no data of its own."""
+async def _read_state(store: ClusterStore, name: str) -> ClusterState | None:
+    """Return the ClusterState, or None if it cannot be read."""
     with contextlib.suppress(StoreError, TimeoutError, *MALFORMED):
         async with asyncio.timeout(_READ_TIMEOUT_S):
-            return ClusterState.from_object(
-                await store.get(CLUSTER_STATE, cluster_state_name(name))
-            ).restoring
-    return False
+            return ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
+    return None
+
+
+def _flush_of_suspension(state: ClusterState | None, name: str) -> Notice:
+    """Return the Event that reports the last flush of a suspended Cluster."""
+    suspension = suspension_of(state)
+    is_complete = is_flushed(state, suspension)
+    reason = "Flushed" if is_complete else "FlushIncomplete"
+    return Notice(CLUSTER, name, reason, describe_flush(state, suspension), warning=not is_complete)
 
 
 async def flush_before_deletion(store: ClusterStore, name: str) -> Notice:

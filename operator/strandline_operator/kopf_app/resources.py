@@ -25,6 +25,7 @@ from strandline_broker.cluster.model import (
     Object,
 )
 from strandline_broker.cluster.store import Unavailable
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.cluster.view import Change
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import (
@@ -233,6 +234,7 @@ class ResourceLoop:
             cluster, self._namespace, self._settings, observed, self.pods.pods.values(), state
         )
         if is_paused(cluster.meta):
+            await self._follow_suspension(blueprint, observed, state)
             placed = await self._attempt(
                 "the placement annotation of a pod", self._place(blueprint, observed), default=True
             )
@@ -255,6 +257,8 @@ class ResourceLoop:
         missing = await self._missing_secrets(blueprint, steps)
         unapplied = await self._execute_all(steps, observed, hold=bool(missing or template.rejected))
         unapplied = "spec.pod" if template.rejected else unapplied
+        if missing or unapplied:
+            await self._follow_suspension(blueprint, observed, state)
         placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
         )
@@ -265,7 +269,8 @@ class ResourceLoop:
         growing = await self._attempt(
             "the expansion of volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
-        restart = self._rolling.step(stateful_set, self.pods.pods.values(), unapplied=unapplied)
+        rolled = None if cluster.suspended or not blueprint.replicas else stateful_set
+        restart = self._rolling.step(rolled, self.pods.pods.values(), unapplied=unapplied)
         rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         problems = [
             *removals(blueprint, state, self.pods.pods.values(), now_ms=int(time.time() * 1000)),
@@ -316,6 +321,20 @@ class ResourceLoop:
             problems += await restore_pod_problems(self._client, blueprint, self._newest_warning)
         self._report_status(blueprint, observed, (*problems, *self._rejected))
         return _SLOW_POLL_S
+
+    async def _follow_suspension(
+        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
+    ) -> None:
+        """Stop or wake the brokers although the StatefulSet must keep its template. The controller relies on this."""
+        key = ("StatefulSet", blueprint.set_name)
+        found = observed.get(key)
+        if found is None or not suspension_of(state).brokers or not is_owned(found, blueprint.cluster.uid):
+            return
+        if bool(found["spec"]["replicas"]) != bool(blueprint.replicas):
+            version = {"resourceVersion": found["metadata"]["resourceVersion"]}
+            patch = {"metadata": version, "spec": {"replicas": blueprint.replicas}}
+            resize = self._client.merge(key[0], self._namespace, key[1], patch)
+            observed[key] = await self._attempt(" ".join(key), resize, default=found) | {"kind": key[0]}
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
         """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
@@ -386,13 +405,14 @@ class ResourceLoop:
         )[1]
 
     async def _read_state(self) -> ClusterState | None:
-        """Return the ClusterState. It is read from the store again if brokers are being removed.
+        """Return the ClusterState. It is read from the store again if brokers are being removed or stopped.
 
         The StatefulSet was read first. An operator that restores a broker changes the StatefulSet after the ClusterState,
         so this pass's write of a stale StatefulSet fails.
         """
         view = self._controller.view
-        if removing(view.state) and not await view.refresh(CLUSTER_STATE):
+        is_shrinking = removing(view.state) or suspension_of(view.state).is_stopped
+        if is_shrinking and not await view.refresh(CLUSTER_STATE):
             raise Unavailable("the ClusterState cannot be read")
         return view.state
 
@@ -515,7 +535,7 @@ class ResourceLoop:
         observed[key] = {**stored, "kind": "StatefulSet"}
         logger.info("applied StatefulSet %s/%s (%s)", self._namespace, key[1], reason)
         number, former = obj["spec"]["replicas"], before["spec"]["replicas"] if before is not None else 0
-        if key[1] != f"{self._cluster_name}-broker":
+        if key[1] != f"{self._cluster_name}-broker" or not number:
             return
         if before is None:
             message = f"started {plural(number, 'broker')} as StatefulSet {key[1]}"

@@ -76,8 +76,11 @@ class RollingUpdate:
         """Restart a broker if one is due. Raises ApiRejection, Unavailable.
 
         `unapplied` names an object that new pods need and that could not be applied. No broker is restarted then.
+        `stateful_set` is None if there is none or if the Cluster is suspended. Other Clusters then get its turn.
         """
         if stateful_set is None:
+            self._restarting = None
+            self.close()
             return Progress(done=True)
         known = [
             broker_pod(broker_id, pod, stateful_set)

@@ -11,7 +11,8 @@ configuration, even if this version would generate them differently, until the s
 A StatefulSet annotation (`Origin`) records the inputs that they were built from. Scaling changes none of those inputs,
 so it restarts no broker either.
 
-The StatefulSet shrinks only as far as `scaling.broker_count` allows, so only drained brokers are removed.
+The StatefulSet shrinks only as far as `scaling.broker_count` allows, so only drained brokers are removed. A suspension
+shrinks it to zero, and keeps every other object.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from strandline_broker.cluster.model import (
     ClusterState,
     Object,
 )
-from strandline_operator.controller.scaling import broker_count
+from strandline_operator.controller.scaling import broker_count, member_count
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
 CONTAINER: Final = "broker"
@@ -83,6 +84,7 @@ NOT_IN_PODS: Final = frozenset(
     {
         "replicas",
         "rebalance",
+        "suspended",
         "cordonedBrokers",
         "drainedBrokers",
         "config",
@@ -329,7 +331,9 @@ class Blueprint:
     """Everything that is needed to build one Cluster's objects.
 
     `replicas` is the StatefulSet's size. `pods` is the highest broker id with a pod plus one, because a terminating
-    broker still needs its permissions and Services. `template_size` is the immutable volume size of an existing
+    broker still needs its permissions and Services. Suspended brokers count too.
+
+    `template_size` is the immutable volume size of an existing
     StatefulSet. `running_image` is the brokers' current image, or empty for a new Cluster. `origin` is the serialized
     `Origin`. `traffic_policies` has the `externalTrafficPolicy` of each existing LoadBalancer Service by name.
     """
@@ -548,7 +552,10 @@ def blueprint_of(
     }
     present = max(brokers, default=-1) + 1
     set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
-    replicas = broker_count(state, cluster.replicas, max(set_replicas, present))
+    size = max(set_replicas, present)
+    # A Cluster that is created suspended starts no broker before the controller has recorded the suspension.
+    replicas = 0 if cluster.suspended and not size else broker_count(state, cluster.replicas, size)
+    kept = present if replicas else max(present, member_count(state, cluster.replicas, size))
     origin = Origin(
         cluster.meta.generation,
         _settings_digest(settings),
@@ -560,7 +567,7 @@ def blueprint_of(
             (image for _, pod in sorted(brokers.items()) if (image := _image(pod.get("spec") or {}))), ""
         )
         origin = replace(origin, image=running or settings.image)
-        return replace(first, replicas=replicas, running_image=running, origin=str(origin), pods=present)
+        return replace(first, replicas=replicas, running_image=running, origin=str(origin), pods=kept)
     spec = existing["spec"]
     template = (spec.get("template") or {}).get("spec") or {}
     before = _origin_of(existing, cluster, origin)
@@ -586,7 +593,7 @@ def blueprint_of(
         running_image=image,
         retained=retained,
         origin=str(replace(origin, image=image)),
-        pods=present,
+        pods=kept,
         traffic_policies=first.traffic_policies,
     )
 

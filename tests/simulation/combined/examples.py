@@ -26,6 +26,7 @@ from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.share_mutants import start_workers
 from tests.simulation.combined.shares import GROUP, Shares
 from tests.simulation.combined.status import Status
+from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering
 from tests.simulation.combined.unclean import Unclean
@@ -50,6 +51,7 @@ _LOGS = fixed_schedule(
     step(13.0, "delete-oldest", topic=TIERED, share=0.5),
     step(14.0, "change-policy", policy="compact,delete", lasts=1.0, share=0),
     step(16.0, "scale", brokers=BROKERS),
+    step(16.5, "suspend", lasts=0.5, delays=[0.0, 1.0, 0.0, 0.0]),
 )
 _GROUPS = fixed_schedule(
     step(0.5, "create-unclean-topic"),
@@ -84,7 +86,7 @@ _DAMAGE = fixed_schedule(
 
 EXAMPLES = {
     "logs": Example(
-        (Compaction, Tiering, Deletion, Moves, Policies, Records),
+        (Compaction, Tiering, Deletion, Moves, Policies, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),

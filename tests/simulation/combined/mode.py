@@ -25,6 +25,7 @@ from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
 from tests.simulation.combined.status import Status
+from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.combined.unclean import Unclean
@@ -57,6 +58,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Status,
     Volumes,
     Points,
+    Suspension,
     Records,
 )
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)

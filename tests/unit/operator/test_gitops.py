@@ -22,6 +22,7 @@ ROLLING = Problem(Reason.ROLLING_UPDATE, "restarting broker 1", ready=True)
 OFFLINE = Problem(Reason.PARTITIONS_OFFLINE, "orders-0 has no leader")
 BEHIND = Problem(Reason.PARTITIONS_UNDER_REPLICATED, "orders-0 has replicas that are not in sync", note=True)
 REFUSED = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
+SUSPENDED = Problem(Reason.SUSPENDED, "the brokers are stopped", idle=True)
 
 
 def resource(*problems: Problem, observed: int = 2, **metadata: Any) -> dict[str, Any]:
@@ -43,6 +44,8 @@ CASES = [
     (resource(OFFLINE), "Progressing", "orders-0 has no leader"),
     (resource(REFUSED), "Degraded", "three brokers run"),
     (resource(STARTING, REFUSED), "Degraded", "three brokers run"),
+    (resource(SUSPENDED), "Suspended", "the brokers are stopped"),
+    (resource(SUSPENDED, REFUSED), "Degraded", "three brokers run"),
     (resource(observed=1), "Progressing", "waiting for the operator"),
     (resource(deletionTimestamp="2026-01-01T00:00:00Z"), "Progressing", "is being deleted"),
     (NEW, "Progressing", "waiting for the operator"),
@@ -86,7 +89,8 @@ def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
 @pytest.mark.parametrize(("obj", "status", "_message"), CASES)
 def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, _message: str) -> None:
     flux = yaml.safe_load((GITOPS / "flux-kustomization.yaml").read_text(encoding="utf-8"))
-    (expressions,) = flux["spec"]["healthCheckExprs"]
+    expressions, for_topics = flux["spec"]["healthCheckExprs"]
+    assert for_topics == {**expressions, "kind": "Topic"}
     context = {"metadata": obj["metadata"], "status": obj.get("status", {})}
 
     def holds(name: str) -> bool:
@@ -95,5 +99,10 @@ def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, 
     # Flux asks in this order; what is being deleted it does not ask about.
     answer = next((name for name in ("inProgress", "failed", "current") if holds(name)), "unknown")
     if "deletionTimestamp" not in obj["metadata"]:
-        expected = {"Healthy": "current", "Progressing": "inProgress", "Degraded": "failed"}
+        expected = {
+            "Healthy": "current",
+            "Suspended": "current",
+            "Progressing": "inProgress",
+            "Degraded": "failed",
+        }
         assert answer == expected[status]

@@ -45,6 +45,11 @@ class Cluster(DeclaredObject):
         return self.flush == "Replicated"
 
     @property
+    def suspended(self) -> bool:
+        """Whether the spec asks for all brokers to be stopped. `cluster.suspension` has the actual state."""
+        return self.spec.get("suspended") is True
+
+    @property
     def allowed_namespaces(self) -> frozenset[str]:
         """Other namespaces whose Users may belong to the Cluster."""
         return frozenset(self.spec.get("allowedNamespaces") or ()) - {self.meta.namespace}

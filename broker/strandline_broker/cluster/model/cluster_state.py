@@ -25,6 +25,7 @@ ALL_BROKERS: Final = "default"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
 ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
 ANNOTATION_RESTORE_POINT: Final = f"{GROUP}/restore-point"
+ANNOTATION_SUSPENSION: Final = f"{GROUP}/suspension"
 ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
@@ -60,7 +61,8 @@ class ClusterState:
     clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
     credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`,
     and `uses_share_groups` once a group needs `__share_group_state`. `flush` is the state of the newest flush
-    (`cluster.flush`), and `restore_point` that of the restore points (`cluster.restore_points`).
+    (`cluster.flush`), `restore_point` that of the restore points (`cluster.restore_points`), and `suspension` that of
+    `spec.suspended` (`cluster.suspension`).
 
     `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
 
@@ -87,6 +89,7 @@ class ClusterState:
     has_annotations: bool = field(default=False, compare=False)
     flush: str = ""
     restore_point: str = ""
+    suspension: str = ""
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
     needs_authorization: bool = False
@@ -125,6 +128,7 @@ class ClusterState:
             users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
             flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
             restore_point=annotations.get(ANNOTATION_RESTORE_POINT, ""),
+            suspension=annotations.get(ANNOTATION_SUSPENSION, ""),
             tenants=annotations.get(ANNOTATION_TENANTS, ""),
             has_annotations="annotations" in metadata,
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
@@ -163,6 +167,8 @@ class ClusterState:
             annotations[ANNOTATION_FLUSH_STATE] = self.flush
         if self.restore_point:
             annotations[ANNOTATION_RESTORE_POINT] = self.restore_point
+        if self.suspension:
+            annotations[ANNOTATION_SUSPENSION] = self.suspension
         if self.tenants:
             annotations[ANNOTATION_TENANTS] = self.tenants
         if self.uses_transactions:

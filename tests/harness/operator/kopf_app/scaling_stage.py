@@ -40,6 +40,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.patches import patch_partitions
 from strandline_broker.cluster.store import StoreError
+from strandline_broker.cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
@@ -124,7 +125,8 @@ class Stage:
         """Check that the StatefulSet drops no broker that is still referenced or may still take a role."""
         if path == STATEFUL_SET and obj["spec"]["replicas"] not in self.places[-1:]:
             places, state = obj["spec"]["replicas"], self.state()
-            for broker_id in range(places, self.places[-1] if self.places else 0):
+            is_suspension = not places and suspension_of(state).is_stopped
+            for broker_id in range(places, self.places[-1] if self.places and not is_suspension else 0):
                 assert may_remove(state, broker_id)
                 assert not [one for part in self.parts() for one in part.partitions if names(one, broker_id)]
             self.places.append(places)
