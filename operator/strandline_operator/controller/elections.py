@@ -5,7 +5,7 @@ a leader. `decide_urgent` elects them in batches, the most urgent first, and not
 
 Kafka checks leader imbalance every five minutes and then moves all leaderships at once. `LeaderBalance` instead waits for
 `leader.imbalance.check.interval.seconds` (10) in which every expected broker ran and none drained or restarted. Then
-`PREFERRED_BATCH_SIZE` leaderships return each second, until all have returned (ADR 6).
+`preferred_batch_size` leaderships return each second, until all have returned (ADR 6).
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ from strandline_operator.controller.world import TopicSets, World
 
 # The number of election writes in one pass. An API server handles a few hundred per second.
 ELECTION_BATCH_SIZE = 256
-# The number of leaderships that return at once, and the pause before the next batch.
+# The number of leaderships that return at once: at least, and for each broker. A pause follows each batch.
 PREFERRED_BATCH_SIZE = 20
+PREFERRED_PER_BROKER = 2
 PAUSE_S = 1.0
 # A notice gives a range instead of more consecutive partition numbers than this.
 _MAX_LISTED = 10
@@ -254,6 +255,11 @@ def expected_brokers(replicas: int, known: Collection[int], state: ClusterState 
     """
     leaving = state.leaving if state is not None else {}
     return frozenset(range(replicas)).intersection(known).difference(leaving)
+
+
+def preferred_batch_size(brokers: int) -> int:
+    """Return how many leaderships return at once. Each may need a write, so the size of an election batch is the limit."""
+    return min(max(PREFERRED_BATCH_SIZE, PREFERRED_PER_BROKER * brokers), ELECTION_BATCH_SIZE)
 
 
 class LeaderBalance:

@@ -43,9 +43,9 @@ from strandline_operator.controller.conditions import Problem, Reason, is_reject
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
 from strandline_operator.controller.elections import (
     ELECTION_BATCH_SIZE,
-    PREFERRED_BATCH_SIZE,
     LeaderBalance,
     expected_brokers,
+    preferred_batch_size,
 )
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
@@ -481,7 +481,7 @@ class Controller:
             rebalances=tuple(self.view.rebalances()) if self.view.follows(REBALANCE) else None,
             gathered=is_complete or not self._queue.is_delayed(_GATHERING),
             awaited=frozenset(leases.keys() - self._ever_live if is_starting else ()),
-            returning=PREFERRED_BATCH_SIZE if self._preferred_leaders_wait_s() == 0.0 else 0,
+            returning=preferred_batch_size(len(live)) if self._preferred_leaders_wait_s() == 0.0 else 0,
             rejected_writes=dict(self._writer.rejections),
             tiers=self._tiers,
             tier_problems=self._tier_problems,

@@ -1,4 +1,4 @@
-"""Restarts brokers one at a time until all run the Cluster's current spec.
+"""Restarts brokers until all run the Cluster's current spec.
 
 A StatefulSet replaces pods without regard to their partitions, so it uses `OnDelete`. The pure `next_restart` picks a
 broker only while all others are ready, which means in sync in all their partitions. Each partition then keeps
@@ -13,6 +13,11 @@ the update may be the fix for the sidecar.
 
 The update does not wait for leaving brokers, or for brokers that have never run because no node has room for them. Leaving
 brokers are restarted last.
+
+A large cluster restarts several brokers of one rack or node together (`companions`), once an updated broker is ready. The
+disruption budget stays at one pod, because it cannot tell which pods share partitions. Only the first pod of a batch is
+evicted, and the others are then deleted. The budget therefore admits a batch only while no other pod is disrupted, and
+admits no other eviction until the whole batch is ready.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ from typing import Any, Final
 from strandline_broker.cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
 from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.loop import Controller
 from strandline_operator.kubernetes.blueprint import CONTAINER, changed_by_operator
@@ -43,6 +48,10 @@ REVISION_LABEL: Final = "controller-revision-hash"
 _NAMED: Final = 3
 # The Cluster stays Ready for this long while a restarted broker is unavailable.
 RESTART_ALLOWANCE_S: Final = 300.0
+# Smaller clusters restart one broker at a time.
+MIN_BROKERS_FOR_BATCHES: Final = 24
+# At most one in this many brokers restarts at a time, because the others must carry its load.
+BROKERS_PER_RESTART: Final = 8
 
 
 class RollingUpdate:
@@ -63,11 +72,11 @@ class RollingUpdate:
         self._namespace = namespace
         self._cluster_name = cluster_name
         self._notify = notify
-        # The UID of the last replaced pod. Nothing more is decided until the watch shows its deletion.
-        self._replaced = ""
+        # The UIDs of the last replaced pods. Nothing more is decided until the watch shows their deletion.
+        self._replaced: set[str] = set()
         self._problems: tuple[Problem, ...] = ()
-        # The broker that was restarted last, until it is ready again or the deadline passes.
-        self._restarting: int | None = None
+        # The brokers that were restarted last, each until it is ready again or the deadline passes.
+        self._restarting: set[int] = set()
         self._restart_deadline = 0.0
 
     async def step(
@@ -79,7 +88,7 @@ class RollingUpdate:
         `stateful_set` is None if there is none or if the Cluster is suspended. Other Clusters then get its turn.
         """
         if stateful_set is None:
-            self._restarting = None
+            self._restarting.clear()
             self.close()
             return Progress(done=True)
         known = [
@@ -87,23 +96,27 @@ class RollingUpdate:
             for pod in pods
             if (broker_id := broker_id_of(pod)) is not None
         ]
-        if self._restart_is_over(stateful_set, known):
-            self._restarting = None
+        self._restarting = {
+            broker_id
+            for broker_id in self._restarting
+            if not self._restart_is_over(broker_id, stateful_set, known)
+        }
         progress = await self._advance(stateful_set, known, unapplied)
-        if self._restarting is None:
+        if not self._restarting:
             return progress
         problems = list(progress.problems)
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
         if all(one.reason is not Reason.ROLLING_UPDATE for one in problems):
-            problems.append(_problem(f"waiting for broker {self._restarting} to be ready"))
-        return Progress(done=False, problems=tuple(replace(one, broker=self._restarting) for one in problems))
+            problems.append(_problem(f"waiting for {name_brokers(sorted(self._restarting))} to be ready"))
+        each = (replace(one, broker=broker_id) for one in problems for broker_id in sorted(self._restarting))
+        return Progress(done=False, problems=tuple(each))
 
-    def _restart_is_over(self, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
-        """Return whether the restarted broker is back, has failed to start, was removed, or has taken too long."""
-        if self._restarting is None or self._restarting >= stateful_set["spec"]["replicas"]:
+    def _restart_is_over(self, broker_id: int, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
+        """Return whether a restarted broker is back, has failed to start, was removed, or has taken too long."""
+        if broker_id >= stateful_set["spec"]["replicas"]:
             return True
         for one in pods:
-            if one.broker_id != self._restarting or one.pod["metadata"]["uid"] == self._replaced:
+            if one.broker_id != broker_id or one.pod["metadata"]["uid"] in self._replaced:
                 continue
             if (one.ready and one.broker_id in self._controller.live()) or container_failure(one.pod):
                 return True
@@ -115,7 +128,7 @@ class RollingUpdate:
             return Progress(
                 done=False, problems=(Problem(Reason.APPLYING, message, ready=True, own_condition=False),)
             )
-        if any(one.pod["metadata"]["uid"] == self._replaced and not one.ending for one in known):
+        if any(one.pod["metadata"]["uid"] in self._replaced and not one.ending for one in known):
             return Progress(done=False, problems=self._problems)
         view = self._controller.view
         outcome = next_restart(
@@ -154,10 +167,14 @@ class RollingUpdate:
         if not going:
             reason = f"the disruption budget blocks the eviction of broker {restart.broker_id}"
             return Progress(done=False, problems=(_problem(reason),))
-        self._replaced = metadata["uid"]
-        self._restarting = restart.broker_id
+        self._replaced, self._restarting = {metadata["uid"]}, {restart.broker_id}
         self._restart_deadline = asyncio.get_running_loop().time() + RESTART_ALLOWANCE_S
-        message = f"restarting broker {restart.broker_id}: {restart.reason}"
+        for other in restart.companions:
+            metadata = other.pod["metadata"]
+            if await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"]):
+                self._replaced.add(metadata["uid"])
+                self._restarting.add(other.broker_id)
+        message = f"restarting {name_brokers(sorted(self._restarting))}: {restart.reason}"
         self._notify(Notice(CLUSTER, self._cluster_name, "BrokerRestarted", message))
         self._problems = (_problem(message),)
         return Progress(done=False, problems=self._problems)
@@ -200,12 +217,16 @@ class Turns:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """Replace this pod now. If `use_eviction`, use an eviction, which the disruption budget may reject."""
+    """Replace this pod now. If `use_eviction`, use an eviction, which the disruption budget may reject.
+
+    The `companions` are replaced too, unless the eviction is rejected.
+    """
 
     broker_id: int
     pod: Object
     reason: str
     use_eviction: bool
+    companions: tuple[BrokerPod, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,12 +297,54 @@ def next_restart(
             # The disruption budget would reject an eviction while any other pod is unready, so the pod is then deleted.
             failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
             use_eviction = missing | failing_sidecars <= {one.broker_id}
-            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction=use_eviction)
+            # A bad change must stop at one broker, so a batch needs an updated broker that is ready.
+            is_proven = any(other.ready and _revision(other.pod) == revision for other in pods)
+            peers = [other for other in outdated if other.broker_id in expected and is_proven and not unready]
+            others = companions(one, peers, states, live, batch_size(len(expected)) - 1)
+            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction, others)
         needing = needing or blocking
     named = ", ".join(needing[:_NAMED])
     return Wait(
         f"no broker can be restarted: {named} would have fewer replicas in sync than min.insync.replicas"
     )
+
+
+def batch_size(brokers: int) -> int:
+    """Return how many brokers of a cluster may restart together."""
+    return brokers // BROKERS_PER_RESTART if brokers >= MIN_BROKERS_FOR_BATCHES else 1
+
+
+def companions(
+    first: BrokerPod,
+    candidates: Sequence[BrokerPod],
+    states: Sequence[tuple[str, PartitionState, int]],
+    live: Mapping[int, BrokerIdentity],
+    limit: int,
+) -> tuple[BrokerPod, ...]:
+    """Return at most `limit` candidates that may restart together with `first`, beginning with those of its node.
+
+    They share its node or rack, each of them could restart alone, and no partition has two replicas in the batch. A
+    partition is thus affected no more than by a single restart.
+    """
+    own = live.get(first.broker_id)
+    if own is None or not limit:
+        return ()
+    brokers = [(live[one.broker_id], one) for one in candidates if one is not first and one.broker_id in live]
+    nearby = {broker.broker_id: one for broker, one in brokers if own.node and broker.node == own.node}
+    nearby |= {broker.broker_id: one for broker, one in brokers if own.rack and broker.rack == own.rack}
+    sharing: dict[int, set[int]] = {broker_id: set() for broker_id in nearby}
+    needed = set()
+    for _, state, minimum in states:
+        replicas = {*state.replicas, *state.target}
+        for broker_id in replicas.intersection(nearby):
+            sharing[broker_id] |= replicas
+            if not _can_spare(state, minimum, broker_id, live):
+                needed.add(broker_id)
+    batch = [first.broker_id]
+    for broker_id in nearby:
+        if len(batch) <= limit and broker_id not in needed and sharing[broker_id].isdisjoint(batch):
+            batch.append(broker_id)
+    return tuple(nearby[broker_id] for broker_id in batch[1:])
 
 
 def is_settled(stateful_set: Object) -> bool:

@@ -219,7 +219,10 @@ def service_account_name(blueprint: Blueprint) -> str:
 
 
 def disruption_budget(blueprint: Blueprint) -> Object:
-    """Return the PodDisruptionBudget, which lets a node drain evict one broker at a time while all others are ready."""
+    """Return the PodDisruptionBudget, which lets a node drain evict one broker at a time while all others are ready.
+
+    A larger budget would let two drains evict two replicas of a partition. `kopf_app.rolling` does not need one.
+    """
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": blueprint.selector()}}
     return blueprint.object("policy/v1", "PodDisruptionBudget", blueprint.set_name, spec=spec)
 

@@ -161,6 +161,7 @@ def test_scaling_and_what_is_not_in_pods_restart_no_broker_under_another_operato
 def test_these_fields_do_not_affect_pods(field: str) -> None:
     values: dict[str, Any] = {
         "replicas": 4,
+        "suspended": True,
         "rebalance": "Manual",
         "bootstrap": {"fromBucket": "IfPresent"},
         "cordonedBrokers": [1],
