@@ -184,7 +184,6 @@ class Broker:
         self.storage = self._watch_storage()
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
-        self.logs.retention_delay_ms = self._retention_delay_ms
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
         self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
@@ -208,6 +207,7 @@ class Broker:
             on_failed=self._sync_failed,
         )
         self.logs.request_sync = self.flusher.request
+        self.logs.retention_delay_ms = self._retention_delay_ms
         self.file_worker = FileWorker(self._loop, self.disk_threads.changes, on_failed=self._sync_failed)
         self.logs.request_changes = self.file_worker.request
         self._spare_supply = SpareSupply(self._loop, self.disk_threads.spares, self.logs.spares)

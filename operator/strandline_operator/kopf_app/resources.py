@@ -234,12 +234,7 @@ class ResourceLoop:
             cluster, self._namespace, self._settings, observed, self.pods.pods.values(), state
         )
         if is_paused(cluster.meta):
-            await self._follow_suspension(blueprint, observed, state)
-            placed = await self._attempt(
-                "the placement annotation of a pod", self._place(blueprint, observed), default=True
-            )
-            self._report_status(blueprint, observed, (_PAUSED, *self._rejected))
-            return RESYNC_S if placed else _FAST_POLL_S
+            return await self._paused_pass(blueprint, observed, state)
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
@@ -293,6 +288,17 @@ class ResourceLoop:
             or any(map(never_ran, self.pods.pods.values()))
         )
         return _SLOW_POLL_S if awaited else RESYNC_S
+
+    async def _paused_pass(
+        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
+    ) -> float:
+        """Do only what brokers need in order to run. Return the seconds until the next pass."""
+        await self._follow_suspension(blueprint, observed, state)
+        placed = await self._attempt(
+            "the placement annotation of a pod", self._place(blueprint, observed), default=True
+        )
+        self._report_status(blueprint, observed, (_PAUSED, *self._rejected))
+        return RESYNC_S if placed else _FAST_POLL_S
 
     async def _restore_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None

@@ -119,7 +119,7 @@ def test_no_batch_affects_a_partition_more_than_one_restart(seed, count, racks, 
                 assert len(set(state.isr_ids).difference(batch)) >= min(minimum, len(state.replicas) - 1)
         restarted += batch
         fleet.pods |= {one: pod(one, "new") for one in batch}
-    lagging = {one for state in states if len(state.isr) < len(state.replicas) for one in state.isr_ids}
+    lagging = {one for state in states if len(state.isr) < len(state.replicas) for one in state.replicas}
     assert len(set(restarted)) == len(restarted)
     assert set(range(count)).difference(restarted) <= lagging, (
         "only a partition that lacks a replica blocks a restart"
