@@ -33,6 +33,7 @@ MAX_STEPS_PER_INSTANT = 100_000
 # rounded down could repeat forever.
 _TICK_S = 1e-6
 _TURN_S = 1e-7
+_MAX_COLLECTIONS = 8
 
 
 class Deadlock(Exception):  # noqa: N818 - it names what happened
@@ -362,11 +363,11 @@ def no_collections() -> Iterator[None]:
         disabled_level = logging.root.manager.disable
         logging.disable()  # a coroutine may log the error that its finalization raises
         try:
-            # A coroutine that ignores GeneratorExit survives one collection, so a second one is needed.
-            with warnings.catch_warnings(
-                action="ignore", category=RuntimeWarning
-            ):  # a coroutine that was never started
-                gc.collect()
+            # A coroutine that was never started causes a warning. One that ignores GeneratorExit survives a collection.
+            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
+                for _ in range(_MAX_COLLECTIONS):
+                    if not gc.collect():
+                        break
         finally:
             logging.disable(disabled_level)
             sys.unraisablehook = hook
