@@ -829,12 +829,17 @@ class Log:
         def warn(error: OSError) -> None:
             logger.warning("%s: cannot write the producer snapshot at %d: %s", self.directory, offset, error)
 
+        def discard(error: OSError) -> None:
+            # A partial file would displace a good snapshot, and the scrub would report it as damage.
+            warn(error)
+            if not self.failed and offset in self.snapshots:
+                self.snapshots.remove(offset)
+                self.changes.add(partial(self.disk.remove, path), failed=warn, background=True)
+
         # The offset is listed before the file exists, so that a truncation in between removes the file.
         self.snapshots.append(offset)
-        if self.changes.add(write, remove_oldest, warn, background=True) is None:
+        if self.changes.add(write, remove_oldest, discard, background=True) is None:
             self._companions.append(ClosedFile(self.disk, path))
-        else:
-            self.snapshots.pop()
 
     def sync_indexes(self, segment: Segment) -> None:
         """Schedule a sync of the offset index and the time index of a segment, which were rebuilt."""
@@ -843,12 +848,17 @@ class Log:
         ]
         self._sync_companions(self.end_offset)
 
-    def replace_snapshot(self, offset: int) -> None:
-        """Delete a damaged producer snapshot, and write one at the log end unless there is one."""
-        if offset in self.snapshots:
-            self.snapshots.remove(offset)
-            self._remove_snapshot(offset)
-            self.take_snapshot()
+    def replace_snapshot(self, offset: int) -> bool:
+        """Delete a damaged producer snapshot, and write one at the log end unless there is one.
+
+        Returns False if the log has already discarded that snapshot.
+        """
+        if offset not in self.snapshots:
+            return False
+        self.snapshots.remove(offset)
+        self._remove_snapshot(offset)
+        self.take_snapshot()
+        return True
 
     def replay_producers(self, offset: int, high_watermark: int) -> None:
         """Derive the producer state again, because a replay has met damaged batches at `offset`. Raises DiskError."""

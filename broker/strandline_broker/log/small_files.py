@@ -53,10 +53,10 @@ async def check_small_files(log: Log, topic_id: UUID, executor: Executor) -> Non
     if log.failed or log.staged or log.sync_round != sync_round:
         return
     for name, is_damaged in found.items():
-        if name in snapshots:
-            log.replace_snapshot(snapshots[name])
-        else:
+        if name not in snapshots:
             _rewrite(log, name, topic_id)
+        elif not log.replace_snapshot(snapshots[name]):
+            continue
         if is_damaged:
             log.watcher.repaired(log, f"the file {name}")
 

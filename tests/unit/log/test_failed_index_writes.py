@@ -64,6 +64,20 @@ def test_a_clean_stop_on_a_full_disk(
     assert open_log(CONFIG, clean=True).segments[0].max_timestamp == NEWEST_MS
 
 
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_snapshot_that_did_not_fit_is_discarded(
+    open_log: OpenLog, disk: FailingDisk, is_queued: bool
+) -> None:
+    log = fill(open_log(CONFIG))
+    if is_queued:
+        log.changes.schedule = lambda: None
+    disk.room = 3
+    log.take_snapshot()
+    run_steps(log)
+    assert log.snapshots == []
+    assert not [name for name in disk.listdir("topic-0") if name.endswith(".snapshot")]
+
+
 def test_a_crash_after_a_rebuild_on_a_full_disk(open_log: OpenLog, disk: FailingDisk) -> None:
     log = fill(open_log(CONFIG))
     log.roll(NOW_MS)
