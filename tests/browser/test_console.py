@@ -173,8 +173,14 @@ def test_a_share_group_shows_its_members_start_offset_and_lag(console: Page, clu
             expect(rows(console, "Groups").filter(has_text="queue")).to_contain_text("Stablesharejobs11")
             console.get_by_role("link", name="queue").click()
             expect(rows(console, "Members")).to_contain_text(["worker"])
-            expect(rows(console, "Partitions")).to_have_text(["jobs 01141Oldest record"])
+            cells = rows(console, "Partitions").get_by_role("cell")
+            expect(cells).to_have_text(
+                ["jobs 0", "1", "1", "4", "1", re.compile("^[01]$"), "0", "Oldest record"],
+                use_inner_text=True,
+            )
+            expect(rows(console, "Settings").filter(has_text="delivery.count.limit")).to_contain_text("5")
             console.get_by_role("link", name="Oldest record").click()
+            assert "group=" not in console.url, "a share group gets no command"
             expect(keys(console).first).to_have_text("b")
     finally:
         strandline("topics", "delete", "jobs", *server)

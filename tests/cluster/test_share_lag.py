@@ -96,6 +96,24 @@ def test_rounds_are_limited_and_a_stalled_share_coordinator_keeps_the_last_lag(t
     run(scenario())
 
 
+def test_records_in_flight_are_reported_and_dropped_ones_also_after_the_members_have_left(tmp_path):
+    async def scenario():
+        async with queue(tmp_path, group_share_delivery_count_limit=2) as one:
+            await one.produce(10)
+            worker, loaded = await one.worker(), one.broker.share_delivery.partitions
+            name = one.partitions[0][0].bytes, 0
+            await worker.fetch(max_wait=1000)
+            await worker.acknowledge(Ack(0, 3, ACCEPT), Ack(4, 6, RELEASE))
+            assert loaded.deliveries(worker.member.group, name) == (3, 0)
+            await worker.fetch(max_wait=1000)
+            await worker.member.close_session(worker.client)
+            await until(lambda: not len(loaded))
+            assert loaded.deliveries(worker.member.group, name) == (0, 3)
+            assert loaded.deliveries("another group", name) == (0, 0)
+
+    run(scenario())
+
+
 def test_acknowledgements_expired_locks_and_dropped_records_are_counted(tmp_path):
     def scrape(broker):
         families = text_string_to_metric_families(MetricsRegistry().render(take_snapshot(broker)).decode())

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from tests.harness.schema_registry import FakeRegistry
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes import api
 
@@ -52,6 +53,23 @@ COMMANDS = (
     ("console --help", "Usage"),
     ("completion bash", "strandline"),
 )
+
+
+def encode_and_decode(strandline: Path, folder: Path) -> None:
+    """Load the libraries of the three schema formats."""
+    proto = 'syntax = "proto3"; import "google/type/date.proto"; message Tide { int32 cm = 1; }'
+    schemas = {
+        "AVRO": {"type": "record", "name": "Tide", "fields": [{"name": "cm", "type": "int"}]},
+        "PROTOBUF": proto,
+        "JSON": {"required": ["cm"]},
+    }
+    (folder / "tide.json").write_text('{"cm": 42}')
+    with FakeRegistry() as registry:
+        options = ("tides", "--schema-registry", registry.url)
+        for kind, schema in schemas.items():
+            registry.register(kind, schema, kind)
+            run(strandline, "produce", *options, "--subject", kind, "-f", "tide.json", folder=folder)
+        assert run(strandline, "consume", *options, folder=folder) == '{"cm":42}\n' * 3
 
 
 def run(*command: object, folder: Path) -> str:
@@ -114,6 +132,7 @@ def test_the_commands_run_in_an_empty_directory(
             produce_and_consume(bootstrap)
             for words, expected in COMMANDS:
                 assert expected in run(strandline, *words.split(), folder=tmp_path), words
+            encode_and_decode(strandline, tmp_path)
         finally:
             cluster.terminate()
     assert cluster.returncode == 0

@@ -28,6 +28,9 @@ class SharePartitions:
         self._env = env
         self._leaders: dict[tuple[str, TopicIdPartition], SharePartitionLeader] = {}
         self._range_count = 0
+        self._dropped: dict[tuple[str, TopicIdPartition], int] = {}
+        """Offsets dropped since this broker started. A count outlives its share partition, which closes when it is idle."""
+        self._has_all_dropped = True
 
     def __len__(self) -> int:
         return len(self._leaders)
@@ -75,6 +78,20 @@ class SharePartitions:
         """Add to the number of ranges in memory."""
         self._range_count += change
 
+    def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that a share partition dropped at the delivery limit."""
+        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
+        if key in self._dropped or (self._has_all_dropped and len(self._dropped) < MAX_SHARE_PARTITIONS):
+            self._dropped[key] = self._dropped.get(key, 0) + count
+        else:
+            self._has_all_dropped = False
+
+    def deliveries(self, group_id: str, name: TopicIdPartition) -> tuple[int, int | None]:
+        """Return the numbers of offsets that members hold and that were dropped. The second may be unknown."""
+        leader = self._leaders.get((group_id, name))
+        dropped = self._dropped.get((group_id, name), 0 if self._has_all_dropped else None)
+        return leader.acquired_count if leader is not None else 0, dropped
+
     def remove(self, leader: SharePartitionLeader) -> None:
         """Remove a share partition that has closed."""
         del self._leaders[leader.key.group_id, (leader.partition.topic_id, leader.partition.index)]
@@ -89,6 +106,8 @@ class SharePartitions:
         for (_, name), leader in list(self._leaders.items()):
             if not leader.is_current or self._replicas.find(*name) is not leader.partition:
                 leader.close(None)
+        for key in [key for key in self._dropped if self._replicas.find(*key[1]) is None]:
+            del self._dropped[key]
 
     def close(self) -> None:
         """Close all share partitions."""

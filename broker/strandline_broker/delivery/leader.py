@@ -121,6 +121,10 @@ class Owner(Protocol):
         """Add to the number of ranges in memory."""
         ...
 
+    def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that a share partition dropped at the delivery limit."""
+        ...
+
     def remove(self, leader: SharePartitionLeader) -> None:
         """Remove a share partition that has closed."""
         ...
@@ -164,6 +168,11 @@ class SharePartitionLeader:
     def is_current(self) -> bool:
         """Whether this broker still leads the partition as it did when the share partition was created."""
         return not self.is_closed and self.partition.leadership is self._leadership
+
+    @property
+    def acquired_count(self) -> int:
+        """The number of offsets that members hold a lock on."""
+        return self._state.acquired_count if self._state is not None and self.is_current else 0
 
     def serves(self, session_number: int) -> bool:
         """Return whether the state is loaded, and was still the stored one after a session was added."""
@@ -347,7 +356,8 @@ class SharePartitionLeader:
             self._expire_locks_by(following)
         self._proceed()
 
-    def _log_dropped(self, first: int, last: int) -> None:
+    def _report_dropped(self, first: int, last: int) -> None:
+        self._owner.count_dropped(self, last - first + 1)
         text = (
             f"share group {quoted(self.key.group_id)} drops offsets {first} to {last} of "
             f"{self.partition.topic}-{self.partition.index}, because they reached the delivery limit"
@@ -402,7 +412,7 @@ class SharePartitionLeader:
             delivery_limit=delivery_limit,
             max_in_flight=max_in_flight,
             counters=env.counters,
-            on_limit=self._log_dropped,
+            on_limit=self._report_dropped,
         )
         self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
 

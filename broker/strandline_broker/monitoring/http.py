@@ -1,4 +1,4 @@
-"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus) and `/v1/{partitions,problems,storage,tiers}`.
+"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` and `/v1/{deliveries,partitions,problems,storage,tiers}`.
 
 `/` serves the web front end (`monitoring.assets`), which displays `/v1/overview` and `/v1/topics/NAME` (see
 `monitoring.overview`). No route returns records or ACLs.
@@ -113,6 +113,11 @@ class HttpServer:
         per_topic = functools.lru_cache(_CACHED_TOPICS)
         self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
         self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, ttl_s))
+        self._deliveries = per_topic(
+            lambda group, topic, local: _Cached(
+                lambda: self._overview.deliveries(group, topic, local=local), now, ttl_s
+            )
+        )
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Listen (port 0: any free one) and return the address. Raises OSError."""
@@ -126,6 +131,7 @@ class HttpServer:
         app.router.add_get("/readyz", self._readyz)
         app.router.add_get("/metrics", self._show_metrics)
         app.router.add_get("/v1/partitions", self._partitions)
+        app.router.add_get("/v1/deliveries", self._show_deliveries)
         app.router.add_get("/v1/problems", self._show_problems)
         app.router.add_get("/v1/storage", self._storage)
         app.router.add_get("/v1/tiers", self._tiers)
@@ -222,6 +228,13 @@ class HttpServer:
     async def _show_share(self, _: web.Request) -> web.Response:
         share = await self._shares.get()
         return web.Response(body=await asyncio.to_thread(share.to_json), content_type="application/json")
+
+    async def _show_deliveries(self, request: web.Request) -> web.Response:
+        query = request.query
+        if "group" not in query or "topic" not in query:
+            return web.Response(status=400, text="add ?group=NAME&topic=NAME\n", headers=_RESPONSE_HEADERS)
+        body = await self._deliveries(query["group"], query["topic"], "local" in query).get()
+        return web.Response(body=body, content_type="application/json", headers=_RESPONSE_HEADERS)
 
     async def _healthz(self, _: web.Request) -> web.Response:
         """Respond unconditionally. Any response proves that the process and its event loop are alive."""

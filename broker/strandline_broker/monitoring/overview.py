@@ -23,7 +23,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import aiohttp
 import orjson
@@ -385,6 +385,32 @@ class Overview:
             return {}
         return await self._fetch(lease, f"/v1/partitions?topic={quote(topic)}", _parse_offsets) or {}
 
+    async def deliveries(self, group: str, topic: str, *, local: bool) -> bytes:
+        """Return a share group's records in flight and dropped records in a topic, as JSON.
+
+        Only a partition's leader knows them. `local` omits the partitions that other brokers lead.
+        """
+        broker = self._broker
+        found, own = broker.view.topic_by_name(topic), broker.config.broker_id
+        states = list(islice(found.partitions(), MAX_PARTITIONS)) if found is not None else []
+        rows: list[dict[str, Any]] = []
+        async for partitions in self._slices(
+            partition for partition in broker.replicas if partition.topic == topic
+        ):
+            for partition in partitions:
+                if partition.leadership is not None and broker.share_delivery is not None:
+                    name = partition.topic_id, partition.index
+                    in_flight, dropped = broker.share_delivery.partitions.deliveries(group, name)
+                    rows.append({"partition": partition.index, "inFlight": in_flight, "dropped": dropped})
+        others = set() if local else {state.leader for _, state in states} - {own}
+        path = f"/v1/deliveries?{urlencode({'group': group, 'topic': topic, 'local': ''})}"
+        leases = [lease for lease in broker.view.leases.values() if lease.broker_id in others]
+        for reported in await asyncio.gather(
+            *(self._fetch(lease, path, _parse_deliveries) for lease in leases)
+        ):
+            rows += reported or ()
+        return orjson.dumps({"partitions": rows})
+
     async def _refresh_objects(self) -> None:
         """Refresh the Topics' conditions and the active Rebalances, if that is due."""
         clock = self._broker.clock
@@ -552,6 +578,17 @@ def _offsets(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
         row["partition"]: {name: int(row[source]) for name, source in _OFFSET_FIELDS.items() if source in row}
         for row in ({**report, **report.get("tier", {})} for report in rows if report["role"] == "leader")
     }
+
+
+def _parse_deliveries(body: bytearray) -> list[dict[str, Any]]:
+    """Parse another broker's `/v1/deliveries`. Raises ValueError."""
+    try:
+        return [
+            {name: row[name] for name in ("partition", "inFlight", "dropped")}
+            for row in orjson.loads(body)["partitions"]
+        ]
+    except (KeyError, TypeError) as error:
+        raise ValueError(f"not a broker's deliveries: {error!r}") from error
 
 
 def _parse_offsets(body: bytearray) -> dict[int, dict[str, int]]:

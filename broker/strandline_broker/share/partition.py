@@ -181,6 +181,11 @@ class SharePartition:
         return len(self._ranges)
 
     @property
+    def acquired_count(self) -> int:
+        """The number of offsets that members hold a lock on."""
+        return sum(entry.end - entry.first for entry in self._ranges if entry.state is _ACQUIRED)
+
+    @property
     def has_pending_changes(self) -> bool:
         """Whether a change is not committed yet."""
         return self._changed_version > self._committed_version

@@ -76,7 +76,7 @@ def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
     """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises ClickException."""
     typed = _assigned(assignments)
     try:
-        stored = _read(path) if path is not None else {}
+        stored = read_properties(path) if path is not None else {}
     except ValueError as error:
         raise click.ClickException(f"{path}: {error}") from None
     values = {name: value for name, value in stored.items() if name and not _SKIPPED.fullmatch(name)}
@@ -139,7 +139,8 @@ def _file_bytes(path: Path) -> bytes:
     return data
 
 
-def _read(path: Path) -> dict[str, str]:
+def read_properties(path: Path) -> dict[str, str]:
+    """Return the settings of a properties file as they are written. Raises ValueError."""
     from strandline_broker.yaml_text import TextError, decode
 
     data = _file_bytes(path)
@@ -173,7 +174,7 @@ def _translate(values: dict[str, str]) -> None:
             raise ValueError(f"{name} refers to a config provider, which needs Java; write the value itself")
     _translate_sasl(values)
     _translate_tls(values)
-    _translate_stores(values)
+    translate_stores(values)
     if "Assignor" in values.get("partition.assignment.strategy", ""):
         classes = re.findall(r"\w+Assignor", values["partition.assignment.strategy"])
         known = [_ASSIGNORS[name] for name in classes if name in _ASSIGNORS]
@@ -237,7 +238,8 @@ def _translate_tls(values: dict[str, str]) -> None:
         values["ssl.cipher.suites"] = "PSK"
 
 
-def _translate_stores(values: dict[str, str]) -> None:
+def translate_stores(values: dict[str, str]) -> None:
+    """Replace the settings of Java's trust store and key store by their content as PEM text. Raises ValueError."""
     if not any(name.startswith(("ssl.truststore.", "ssl.keystore.")) for name in values):
         return
     from strandline_cli.client import keystores

@@ -13,11 +13,13 @@ import click
 
 from strandline_broker.cluster.store import StoreError
 from strandline_cli.client.connection import Target, cluster_options
-from strandline_cli.console import address
+from strandline_cli.console import address, skipping
 from strandline_cli.console.objects import StoreObjects
 from strandline_cli.console.queries import Queries
 from strandline_cli.console.server import ConsoleServer
 from strandline_cli.console.status import BrokerStatus
+from strandline_cli.schemas.codec import Codec
+from strandline_cli.schemas.options import registry_options
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir
 
 
@@ -43,7 +45,7 @@ def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None)
     "--status-url",
     metavar="URL",
     callback=_status_url,
-    help="HTTP port of any broker, for sizes, tiers and conditions.  [default: the addresses in the cluster store]",
+    help="HTTP port of any broker, for sizes, tiers, conditions and records in flight.  [default: from the cluster store]",
 )
 @click.option(
     "--cluster-name",
@@ -55,6 +57,7 @@ def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None)
 )
 # `strandline dev` passes its listening socket, and writes the token to standard input.
 @click.option("--socket-fd", type=int, hidden=True)
+@registry_options("Decode Avro, Protobuf and JSON Schema records with the schemas of this registry.")
 @cluster_options
 def console(
     port: int | None,
@@ -62,6 +65,7 @@ def console(
     cluster_name: str | None,
     namespace: str | None,
     socket_fd: int | None,
+    codec: Codec | None,
     target: Target,
 ) -> None:
     """Browse topics, records, consumer groups and ACLs in a web browser.
@@ -83,13 +87,13 @@ def console(
     else:
         queries.connect()  # Report a wrong address or password here, instead of in the browser.
         listener, token = _listen(port), address.new_token()
-    typed = (
-        click.get_current_context().get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
-    )
+    ctx = click.get_current_context()
+    typed = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
+    options = skipping.cluster_options_of(target, ctx.params["properties"], ctx.params["client_settings"])
 
     async def run() -> None:
         objects = await _open_objects(target, cluster_name, namespace, local=typed or not target.server)
-        server = ConsoleServer(token, queries, BrokerStatus(status_url, objects), objects)
+        server = ConsoleServer(token, queries, BrokerStatus(status_url, objects), objects, codec, options)
         await server.start(listener)
         if socket_fd is None:
             click.echo("Open this URL, and keep it private. Ctrl-C stops the console.", err=True)

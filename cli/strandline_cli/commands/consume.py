@@ -6,8 +6,6 @@ pipe receives the exact bytes.
 
 from __future__ import annotations
 
-import base64
-import functools
 import os
 import sys
 import time
@@ -42,15 +40,21 @@ from strandline_cli.client.positions import (
     name_offsets,
 )
 from strandline_cli.commands.words import has_option
-from strandline_cli.output import escape_json, printable, warn
+from strandline_cli.output import printable, warn
+from strandline_cli.schemas import key_types
+from strandline_cli.schemas.options import key_type_option, registry_options
+from strandline_cli.schemas.records import Decoder, Part, json_line
 from strandline_operator.validation.quantity import format_time
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
     from confluent_kafka.admin import AdminClient
 
+    from strandline_cli.schemas.codec import Codec
+
 COLUMNS = ("partition", "offset", "time", "key", "headers")
 _POLL_S = 0.2
+_MAX_WARNINGS = 20
 # Placeholder partition until the group's first assignment arrives.
 _UNKNOWN = -1
 
@@ -135,6 +139,8 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     shell_complete=names_of("groups"),
     help="Join this consumer group, resume from its offsets, and commit progress.",
 )
+@key_type_option
+@registry_options("Print Avro, Protobuf and JSON Schema records as JSON, with the schemas of this registry.")
 @cluster_options
 @needs(topic="Read", group="Read")
 def consume(
@@ -151,6 +157,8 @@ def consume(
     show: tuple[str, ...],
     as_json: bool,
     group: str | None,
+    key_type: str | None,
+    codec: Codec | None,
     target: Target,
 ) -> None:
     """Read records from a topic up to its current end, or continuously with --follow."""
@@ -165,6 +173,8 @@ def consume(
         raise click.UsageError("--follow and --to cannot be combined; remove one of them")
     if group and (key is not None or headers):
         warn(f"group {group} also commits the records that do not match; omit --group to keep its offsets")
+    decoder = Decoder(codec, key_type)
+    wanted = _record_filter(decoder, key, headers)
     start = start or Position(Kind.BEGINNING)
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
@@ -177,17 +187,13 @@ def consume(
     ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
     if first and start.kind in (Kind.OFFSET, Kind.TIME):
         _note_empty_range(admin, first, {} if follow or blocked else ends)
-    # Escaping protects terminals. Programs need the exact bytes.
-    as_text = functools.partial(format_text, show=show, exact=not sys.stdout.isatty())
-    wanted = functools.partial(_is_wanted, key=key, headers=[_header(text) for text in headers])
     settings: dict[str, Any] = {
         "enable.partition.eof": bool(group) or not follow,
         "queued.max.messages.kbytes": 32 << 10,
     }
     with target.consumer(settings | _group_settings(target) if group else settings, group) as consumer:
-        reader = _Reader(
-            consumer, wanted, format_json if as_json else as_text, follow=follow, commit=bool(group)
-        )
+        formatter = _Formatter(decoder, show, as_json=as_json)
+        reader = _Reader(consumer, wanted, formatter.format, follow=follow, commit=bool(group))
         try:
             if group:
                 reader.join(topic, blocked)
@@ -369,14 +375,24 @@ def _header(text: str) -> tuple[str, bytes | None]:
     return name, value.encode() if equals else None
 
 
-def _is_wanted(message: Message, key: str | None, headers: Sequence[tuple[str, bytes | None]]) -> bool:
-    """Return whether a record matches the key filter and all header filters."""
-    if key is not None and _bytes(message.key()) != key.encode():
-        return False
-    present = _headers(message) if headers else []
-    return all(
-        any(name == wanted and value in (None, found) for name, found in present) for wanted, value in headers
-    )
+def _record_filter(decoder: Decoder, key: str | None, headers: Sequence[str]) -> Callable[[Message], bool]:
+    """Return a test for whether a record matches the key filter and all header filters. Raises UsageError."""
+    pairs = [_header(text) for text in headers]
+    try:
+        wanted_key = None if key is None else key_types.to_bytes(key, decoder.key_type)
+    except ValueError as error:
+        raise click.UsageError(f"--key: {error}") from None
+
+    def is_wanted(message: Message) -> bool:
+        if wanted_key is not None and not decoder.has_key(message.key(), wanted_key):
+            return False
+        present = _headers(message) if pairs else []
+        return all(
+            any(name == wanted and value in (None, found) for name, found in present)
+            for wanted, value in pairs
+        )
+
+    return is_wanted
 
 
 def _bytes(data: bytes | str | None) -> bytes | None:
@@ -388,17 +404,64 @@ def _time(ms: int) -> str:
     return f"{format_time(ms)[:-1]}.{ms % 1000:03}Z"
 
 
-def format_text(message: Message, show: Sequence[str], *, exact: bool) -> bytes:
+class _Formatter:
+    """Formats records, and explains on standard error why a key or value is not decoded."""
+
+    def __init__(self, decoder: Decoder, show: Sequence[str], *, as_json: bool) -> None:
+        self._decoder = decoder
+        self._show = show
+        self._as_json = as_json
+        # Escaping protects terminals. Programs need the exact bytes.
+        self._exact = not sys.stdout.isatty()
+        self._warnings = 0
+
+    def format(self, message: Message) -> bytes:
+        """Return a record's line."""
+        if not self._as_json and not self._decoder.is_active:
+            return format_text(message, self._show, exact=self._exact)
+        needs_key = self._as_json or "key" in self._show
+        key, value = (
+            self._decoder.key(message.key() if needs_key else None),
+            self._decoder.value(message.value()),
+        )
+        if self._as_json:
+            return json_line(message, key, value, _headers(message))
+        self._explain(message, "key", key)
+        self._explain(message, "value", value)
+        return format_text(
+            message, self._show, exact=self._exact, decoded=(key.shown, value.json or value.data)
+        )
+
+    def _explain(self, message: Message, name: str, part: Part) -> None:
+        if part.error is None or self._warnings > _MAX_WARNINGS:
+            return
+        self._warnings += 1
+        if self._warnings > _MAX_WARNINGS:
+            warn("more records cannot be decoded; --json prints the reason with each of them")
+        else:
+            position = f"offset {message.offset()} in partition {message.partition()}"
+            warn(printable(f"the {name} of {position} is printed as it is stored: {part.error}"))
+
+
+def format_text(
+    message: Message,
+    show: Sequence[str],
+    *,
+    exact: bool,
+    decoded: tuple[bytes | None, bytes | None] | None = None,
+) -> bytes:
     """Format a record as a line with the requested columns, followed by the value.
 
-    With `exact`, keys, headers and values are copied unchanged. Otherwise they are escaped for a terminal.
+    With `exact`, keys, headers and values are copied unchanged. Otherwise they are escaped for a terminal. `decoded`
+    replaces the key and the value.
     """
+    key, value = decoded or (message.key(), message.value())
 
     def text(data: bytes | str | None) -> bytes:
         return (_bytes(data) if exact else None) or printable(data).encode("utf-8", "backslashreplace")
 
     if not show:
-        return text(message.value())
+        return text(value)
 
     def cell(data: bytes | str | None) -> bytes:
         return text(data) if exact else text(data).replace(b"\t", rb"\t")
@@ -407,33 +470,7 @@ def format_text(message: Message, show: Sequence[str], *, exact: bool) -> bytes:
         "partition": lambda: str(message.partition()).encode(),
         "offset": lambda: str(message.offset()).encode(),
         "time": lambda: _time(max(message.timestamp()[1], 0)).encode(),
-        "key": lambda: cell(message.key()),
-        "headers": lambda: b",".join(cell(name) + b"=" + cell(value) for name, value in _headers(message)),
+        "key": lambda: cell(key),
+        "headers": lambda: b",".join(cell(name) + b"=" + cell(data) for name, data in _headers(message)),
     }
-    return b"\t".join([*(cells[column]() for column in show), text(message.value())])
-
-
-def format_json(message: Message) -> bytes:
-    """Return a record as JSON that `produce --json` reads back, byte for byte."""
-    import orjson
-
-    headers = [{"key": name, **_json_field("value", value)} for name, value in _headers(message)]
-    found = {
-        "topic": message.topic(),
-        "partition": message.partition(),
-        "offset": message.offset(),
-        "timestamp": message.timestamp()[1],
-        **_json_field("key", message.key()),
-        **_json_field("value", message.value()),
-        "headers": headers,
-    }
-    return escape_json(orjson.dumps(found).decode()).encode()
-
-
-def _json_field(name: str, data: bytes | str | None) -> dict[str, Any]:
-    if data is None or isinstance(data, str):
-        return {name: data}
-    try:
-        return {name: data.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}Base64": base64.b64encode(data).decode()}
+    return b"\t".join([*(cells[column]() for column in show), text(value)])

@@ -38,6 +38,8 @@ from strandline_cli.client.connection import (
 from strandline_cli.client.denials import advice, needs
 from strandline_cli.commands.words import files, is_spelled
 from strandline_cli.output import printable, warn
+from strandline_cli.schemas.encoding import Encoder, encoder_options
+from strandline_cli.schemas.model import SchemaError
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
@@ -55,6 +57,7 @@ _STDIN = "-"
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
 # Fields that `consume --json` prints and `produce` ignores.
 _IGNORED_FIELDS = ("topic", "partition", "offset")
+_DECODING_FIELDS = ("keySchema", "keyError", "valueSchema", "valueError")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
@@ -126,6 +129,7 @@ class InputError(ValueError):
     is_flag=True,
     help="Send each file, or standard input, as one record with exactly its bytes.",
 )
+@encoder_options
 @cluster_options
 @needs(topic="Write (and Create, if it does not exist)")
 def produce(
@@ -139,6 +143,7 @@ def produce(
     as_json: bool,
     encoding: str | None,
     whole_file: bool,
+    encoder: Encoder,
     target: Target,
 ) -> None:
     """Write records to a topic: one record per line of standard input or of files."""
@@ -157,7 +162,9 @@ def produce(
         key = None  # rpk sends no key.
     common = [_header(text) for text in headers]
     read = (
-        functools.partial(parse_json, common=common) if as_json else _line_reader(key, key_separator, common)
+        functools.partial(parse_json, common=common, encoder=encoder)
+        if as_json
+        else _encoding_reader(_line_reader(key, key_separator, common), encoder)
     )
     for name in names:
         if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
@@ -328,7 +335,7 @@ class _Writer:
                     self._send(read(line), location(number))
                     if self._failure:
                         return
-            except InputError as error:
+            except (InputError, SchemaError) as error:
                 line_number = error.args[1] if len(error.args) > 1 else number
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
@@ -484,6 +491,14 @@ def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Ca
     return split
 
 
+def _encoding_reader(read: Callable[[bytes], Record], encoder: Encoder) -> Callable[[bytes], Record]:
+    def encode(line: bytes) -> Record:
+        record = read(line)
+        return record._replace(key=encoder.key(record.key), value=encoder.value(record.value))
+
+    return encode if encoder.is_active else read
+
+
 def _header(text: str) -> tuple[str, str | bytes | None]:
     if is_spelled("-P") and "=" not in text and text:
         return text, None  # kcat splits only at `=`, and sends a header without a value.
@@ -495,8 +510,8 @@ def _header(text: str) -> tuple[str, str | bytes | None]:
     return name, value.encode()
 
 
-def parse_json(line: bytes, common: Headers) -> Record:
-    """Parse a line in the format of `consume --json`. Raises InputError."""
+def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> Record:
+    """Parse a line in the format of `consume --json`. Raises InputError or SchemaError."""
     from strandline_operator.validation.schema import did_you_mean
 
     try:
@@ -507,8 +522,13 @@ def parse_json(line: bytes, common: Headers) -> Record:
         ) from None
     if not isinstance(found, dict):
         raise InputError("is not a JSON object; without --json, lines are sent as they are")
+    encoder = encoder if encoder is not None and encoder.is_active else None
     for name in found:
-        if name not in _FIELDS + _IGNORED_FIELDS:
+        if name in _DECODING_FIELDS and encoder is None:
+            raise InputError(
+                f"has the unknown field {name!r}; to copy records, consume them without --schema-registry and --key-type"
+            )
+        if name not in _FIELDS + _IGNORED_FIELDS + _DECODING_FIELDS:
             raise InputError(
                 f"has the unknown field {name!r}{did_you_mean(name, _FIELDS)}; to send whole objects, omit --json"
             )
@@ -527,12 +547,20 @@ def parse_json(line: bytes, common: Headers) -> Record:
         # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
         raise InputError('has a "timestamp" in seconds; write milliseconds')
     return Record(
-        _json_bytes(found, "value"),
-        _json_bytes(found, "key"),
+        _encoded(found, "value", encoder),
+        _encoded(found, "key", encoder),
         [*common, *((header["key"], _json_bytes(header, "value")) for header in headers)],
         timestamp,
         found.get("partition") is not None,
     )
+
+
+def _encoded(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:
+    """Return the key or the value. One that `consume` could not decode is sent as it was stored."""
+    data = _json_bytes(fields, name)
+    if encoder is None or data is None or f"{name}Base64" in fields or f"{name}Error" in fields:
+        return data
+    return encoder.field(name, fields[name], data, fields.get(f"{name}Schema"))
 
 
 def _is_header(header: object) -> bool:

@@ -1,6 +1,7 @@
 """`strandline console`: a read-only web console that runs on the user's machine, with the user's credentials.
 
     browser ──token──▶ server ─┬─▶ queries, records   Kafka's protocol, so ACLs apply; works with any cluster
+                               ├─▶ schemas            the user's schema registry, if any
                                ├─▶ status             a broker's HTTP port: sizes, tiers and conditions, if reachable
                                └─▶ objects            the cluster store: Users, tenants and Rebalances, if reachable
 

@@ -5,8 +5,12 @@ from __future__ import annotations
 import codecs
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from strandline_cli.schemas.codec import schema_id_of
+
 if TYPE_CHECKING:
     from confluent_kafka import Message
+
+    from strandline_cli.schemas.records import Part
 
 Headers = list[tuple[str, bytes | None]]
 
@@ -24,20 +28,38 @@ PREVIEW: Final = Limits(key_bytes=256, value_bytes=2 << 10, headers=8, header_by
 FULL: Final = Limits(key_bytes=64 << 10, value_bytes=1 << 20, headers=200, header_bytes=4 << 10)
 
 
-def to_json(message: Message, headers: Headers | None, limits: Limits) -> dict[str, Any]:
+def to_json(
+    message: Message, key: Part, value: Part, headers: Headers | None, limits: Limits
+) -> dict[str, Any]:
     """Return a record. `headerCount` is None if the headers cannot be decoded."""
     return {
         "partition": message.partition(),
         "offset": message.offset(),
         "timestamp": message.timestamp()[1],
-        "key": payload(message.key(), limits.key_bytes),
-        "value": payload(message.value(), limits.value_bytes),
+        "key": _with_decoding(key, limits.key_bytes),
+        "value": _with_decoding(value, limits.value_bytes),
         "headers": [
-            {"name": name[: limits.header_bytes], "value": payload(value, limits.header_bytes)}
-            for name, value in (headers or ())[: limits.headers]
+            {"name": name[: limits.header_bytes], "value": payload(data, limits.header_bytes)}
+            for name, data in (headers or ())[: limits.headers]
         ],
         "headerCount": None if headers is None else len(headers),
     }
+
+
+def _with_decoding(part: Part, limit: int) -> dict[str, Any] | None:
+    """Return the stored bytes, with `decoded` and `schema`, or with the `error`, or with a `possibleSchemaId`.
+
+    The decoded JSON travels as text, because a browser would round its large numbers.
+    """
+    found = payload(part.data, limit)
+    if found is None or part.data is None:
+        return None
+    if part.json is not None:
+        return {**found, "decoded": payload(part.json, limit), "schema": part.schema}
+    if part.error is not None:
+        return {**found, "error": part.error}
+    schema_id = schema_id_of(part.data)
+    return found if schema_id is None else {**found, "possibleSchemaId": schema_id}
 
 
 def payload(data: bytes | None, limit: int) -> dict[str, Any] | None:

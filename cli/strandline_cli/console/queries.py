@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_cli.client.admin import acls, topics
+from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.all_groups import AllGroups
-from strandline_cli.client.admin.groups import SHARE
+from strandline_cli.client.admin.groups import SHARE, Group
 from strandline_cli.client.admin.python_client import LazyAdmin
 from strandline_cli.client.connection import NoResponseError, Target, explain, failed
 from strandline_cli.client.positions import Partition, known_offsets
@@ -51,6 +51,11 @@ class Queries:
     def username(self) -> str | None:
         """The SASL user name, if the settings have one."""
         return self._target.settings.get("sasl.username")
+
+    @property
+    def reads_uncommitted(self) -> bool:
+        """Whether the user's settings include aborted and open transactions."""
+        return not self._target.reads_committed
 
     def connect(self) -> tuple[Target, AdminClient]:
         """Return the admin client, and a target for the consumers of one request."""
@@ -187,6 +192,21 @@ class Queries:
             rows.append(row)
         return {"groups": rows, "errors": errors}
 
+    def find_group(self, name: str) -> Group:
+        """Return a consumer group or a share group."""
+        return self._groups().find(name)
+
+    def _share_settings(self, name: str) -> Json:
+        """Return a share group's `config` and `defaults`, as for a topic, or the reason why they are unknown."""
+        found, omitted = group_configs.describe_entries(self.connect()[1], [name])
+        if name in omitted:
+            return {"problem": omitted[name]}
+        entries = [entry for entry in found[name] if entry.name.startswith("share.")]
+        return {
+            "config": {entry.name: entry.value for entry in entries if not entry.is_default},
+            "defaults": {entry.name: entry.value for entry in entries if entry.is_default},
+        }
+
     def group(self, name: str) -> Json:
         """Return a group's members and its progress in each partition."""
         groups = self._groups()
@@ -197,6 +217,7 @@ class Queries:
             "state": group.state,
             "coordinator": group.coordinator,
             "assignor": group.assignor,
+            "settings": self._share_settings(name) if group.type == SHARE else None,
             "members": [
                 {
                     "id": member.member_id,

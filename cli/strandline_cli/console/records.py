@@ -13,7 +13,7 @@ from __future__ import annotations
 import heapq
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -31,19 +31,28 @@ from strandline_cli.client.connection import (
     read_headers,
 )
 from strandline_cli.client.positions import Position, known_offsets, list_offsets
-from strandline_cli.console import payloads
+from strandline_cli.console import filters, payloads
+from strandline_cli.schemas import key_types
+from strandline_cli.schemas.records import Decoder, is_text, json_line
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
     from confluent_kafka.admin import AdminClient
 
+    from strandline_cli.schemas.codec import Codec
+
 Json = dict[str, Any]
 PAGE_RECORDS: Final = 50
+EXPORT_PAGE_RECORDS: Final = 1_000
 SEARCH_S: Final = 2.0
 """A search returns after this time, as soon as it has made progress."""
 MAX_CANDIDATES: Final = 5_000
 """Matches that a search holds in memory, across partitions, before it merges them into a page."""
 _MAX_WINDOW: Final = 50_000
+_MAX_LINE_BYTES: Final = 8 << 10
+"""A page of an export omits longer lines, and the browser requests each of them separately."""
+_MAX_OVERRUNS: Final = 2
+"""Records per schema that may exceed the limits of decoding in one request. Each takes seconds."""
 _SETTINGS: Final = {
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
@@ -71,29 +80,67 @@ class Search:
     key: bytes | None = None
     text: bytes = b""
     """Text in the key, the value or a header. The case of ASCII letters is ignored."""
+    conditions: Sequence[filters.Condition] = ()
+    until_ms: int | None = None
+    """The search ends before each partition's first record with this timestamp or a later one."""
+    uncommitted: bool | None = None
+    """Whether to include aborted and open transactions. None leaves that to the user's `isolation.level`."""
+    is_export: bool = False
+    decoder: Decoder = field(default_factory=Decoder)
+    undecoded: dict[str, None] = field(default_factory=dict)
+    """The first reason why a filter could not look into a record. `select` adds it."""
+
+    @property
+    def page_records(self) -> int:
+        """The size of a page."""
+        return EXPORT_PAGE_RECORDS if self.is_export else PAGE_RECORDS
 
     def select(self, message: Message) -> Json | None:
-        """Return the preview of a record if it passes the filters."""
-        if self.key is not None and message.key() != self.key:
+        """Return the preview of a record, or its line for an export, if it passes the filters."""
+        if self.key is not None and not self.decoder.has_key(message.key(), self.key):
             return None
         headers = read_headers(message)
+        key, value = self.decoder.key(message.key()), self.decoder.value(message.value())
+        if (
+            value.error
+            and (self.text or self.conditions)
+            and not self.undecoded
+            and not is_text(value.data or b"")
+        ):
+            self.undecoded[value.error] = None
+        contents = key.json or key.data, value.json or value.data
         if wanted := self.text.lower():
-            pairs = (name.encode() + b"=" + (value or b"") for name, value in headers or ())
-            if not any(wanted in (data or b"").lower() for data in (message.key(), message.value(), *pairs)):
+            pairs = (name.encode() + b"=" + (data or b"") for name, data in headers or ())
+            if not any(filters.contains(data or b"", wanted) for data in (*contents, *pairs)):
                 return None
-        return payloads.to_json(message, headers, payloads.PREVIEW)
+        if not filters.matches(self.conditions, *contents):
+            return None
+        if not self.is_export:
+            return payloads.to_json(message, key, value, headers, payloads.PREVIEW)
+        line = json_line(message, key, value, headers or ())
+        return {
+            "partition": message.partition(),
+            "offset": message.offset(),
+            "timestamp": message.timestamp()[1],
+            "line": line.decode() if len(line) <= _MAX_LINE_BYTES else None,
+        }
 
 
-def parse_search(topic: str, body: Any, now_ms: int) -> Search:
+def decoder_for(codec: Codec | None, key_type: str | None) -> Decoder:
+    """Return the decoder for one request. Raises ValueError."""
+    if key_type is not None and key_type not in key_types.KEY_TYPES:
+        raise ValueError(f"the key type must be one of {', '.join(key_types.KEY_TYPES)}")
+    return Decoder(codec, key_type, _MAX_OVERRUNS)
+
+
+def parse_search(topic: str, body: Any, now_ms: int, codec: Codec | None = None) -> Search:
     """Parse the JSON body of a request. Raises ValueError."""
     types = {
-        "from": str,
-        "backward": bool,
+        **dict.fromkeys(("from", "until", "key", "keyType", "text", "fields"), str),
+        **dict.fromkeys(("backward", "uncommitted", "export"), bool),
         "partition": int,
         "cursor": dict,
         "floor": dict,
-        "key": str,
-        "text": str,
     }
     if not isinstance(body, dict):
         raise ValueError("the body must be a JSON object")
@@ -105,11 +152,24 @@ def parse_search(topic: str, body: Any, now_ms: int) -> Search:
     )
     if not all(type(offset) is int for offset in (*cursor.values(), *floor.values())):
         raise ValueError("cursor and floor must map partitions to offsets")
-    position = positions.parse(body.get("from", "end"), now_ms)
-    key = body["key"].encode() if "key" in body else None
-    text = body.get("text", "").encode()
+    until = positions.parse(body["until"], now_ms) if "until" in body else None
+    if until is not None and until.kind is not positions.Kind.TIME:
+        raise ValueError("the end must be a time, such as 18:00, 2026-12-24 18:00 or 15m")
+    decoder = decoder_for(codec, body.get("keyType"))
     return Search(
-        topic, position, body.get("backward", False), body.get("partition"), cursor, floor, key, text
+        topic,
+        positions.parse(body.get("from", "end"), now_ms),
+        body.get("backward", False),
+        body.get("partition"),
+        cursor,
+        floor,
+        key=key_types.to_bytes(body["key"], decoder.key_type) if "key" in body else None,
+        text=body.get("text", "").encode(),
+        conditions=filters.parse(body.get("fields", "")),
+        until_ms=None if until is None else until.number,
+        uncommitted=body.get("uncommitted"),
+        is_export=body.get("export", False),
+        decoder=decoder,
     )
 
 
@@ -117,9 +177,11 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     """Return the next page. Raises ClickException."""
     topic = wanted.topic
     online, offline = _partitions(admin, topic, wanted.partition)
-    ends = list_offsets(
-        admin, [(topic, number) for number in online], "latest", committed=target.reads_committed
-    )
+    uncommitted = not target.reads_committed if wanted.uncommitted is None else wanted.uncommitted
+    ends = list_offsets(admin, [(topic, number) for number in online], "latest", committed=not uncommitted)
+    if wanted.until_ms is not None:
+        stops = list_offsets(admin, ends, wanted.until_ms)
+        ends |= {partition: min(at, ends[partition]) for partition, at in stops.items() if at >= 0}
     # The newest records can be read even if the earliest offset is unknown, because the bucket is unavailable.
     starts = dict.fromkeys(ends, 0) | known_offsets(admin, ends, "earliest")
     bounds = {
@@ -137,9 +199,11 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     }
     scan = Scan(wanted, bounds, origin)
     if scan.remaining():
-        with target.consumer(_SETTINGS) as consumer:
+        with target.consumer(_settings(uncommitted=uncommitted)) as consumer:
             scan.run(consumer)
     records = scan.take_page()
+    if uncommitted and records:
+        _mark_transactions(target, admin, topic, records)
     return {
         "records": records,
         "origin": {str(number): offset for number, offset in origin.items()},
@@ -148,17 +212,54 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
         "searched": sum(abs(scan.cursor[number] - offset) for number, offset in origin.items()),
         "remaining": scan.remaining(),
         "offline": offline,
+        "undecoded": next(iter(wanted.undecoded), None),
         # A search by time starts at the next record, so it needs no warning.
         "warnings": clamps if wanted.position.kind is positions.Kind.OFFSET else [],
     }
 
 
-def read_record(target: Target, admin: AdminClient, topic: str, partition: int, offset: int) -> Message:
-    """Return the record at an offset. Raises ClickException."""
+def _settings(*, uncommitted: bool) -> Json:
+    return {**_SETTINGS, "isolation.level": "read_uncommitted" if uncommitted else "read_committed"}
+
+
+def _mark_transactions(target: Target, admin: AdminClient, topic: str, records: list[Json]) -> None:
+    """Set `transaction` in records that are not committed. Only a second read tells which were aborted."""
+    offsets: dict[int, list[int]] = {}
+    for record in records:
+        offsets.setdefault(record["partition"], []).append(record["offset"])
+    stable = list_offsets(admin, [(topic, number) for number in offsets], "latest", committed=True)
+    ranges = {n: range(min(offsets[n]), min(max(offsets[n]) + 1, end)) for (_, n), end in stable.items()}
+    committed = offsets_in(target, topic, ranges, uncommitted=False)
+    for record in records:
+        number, offset = record["partition"], record["offset"]
+        if number in ranges and offset not in committed[number]:
+            record["transaction"] = "aborted" if offset in ranges[number] else "open"
+
+
+def offsets_in(
+    target: Target, topic: str, ranges: Mapping[int, range], *, uncommitted: bool
+) -> dict[int, set[int]]:
+    """Return the offsets in `ranges` at which a consumer receives a record. Raises ClickException."""
+    found: dict[int, set[int]] = {number: set() for number in ranges}
+
+    def visit(message: Message) -> None:
+        found[message.partition() or 0].add(message.offset() or 0)
+
+    if wanted := {number: offsets for number, offsets in ranges.items() if offsets}:
+        with target.consumer(_settings(uncommitted=uncommitted)) as consumer:
+            _read(consumer, topic, wanted, visit, lambda _: False)
+    return found
+
+
+def read_record(
+    target: Target, admin: AdminClient, topic: str, partition: int, offset: int, *, uncommitted: bool = False
+) -> Message:
+    """Return the record at an offset. `uncommitted` overrides the user's `isolation.level`. Raises ClickException."""
+    settings = _settings(uncommitted=uncommitted or not target.reads_committed)
     found: list[Message] = []
     if _partitions(admin, topic, partition)[0]:
         # With this reset policy, an offset outside the log yields the end of the partition instead of other records.
-        with target.consumer({**_SETTINGS, "auto.offset.reset": "latest"}) as consumer:
+        with target.consumer({**settings, "auto.offset.reset": "latest"}) as consumer:
             _read(consumer, topic, {partition: range(offset, offset + 1)}, found.append, lambda _: False)
     if not found:
         raise click.ClickException(
@@ -188,7 +289,7 @@ class Scan:
         self.cursor = dict(cursor)
         self._matches: dict[int, list[Json]] = {number: [] for number in bounds}
         unfinished = sum(bool(self._unread(number)) for number in bounds)
-        self._quota = min(PAGE_RECORDS, max(1, MAX_CANDIDATES // max(1, unfinished)))
+        self._quota = min(wanted.page_records, max(1, MAX_CANDIDATES // max(1, unfinished)))
 
     def _unread(self, number: int) -> range:
         bounds, cursor = self._bounds[number], self.cursor[number]
@@ -200,7 +301,7 @@ class Scan:
 
     def run(self, consumer: Consumer) -> None:
         """Read until each partition has its quota of matches or no more records, or until the time is up."""
-        deadline, window = time.monotonic() + SEARCH_S, self._quota
+        deadline, window = time.monotonic() + SEARCH_S, min(self._quota, PAGE_RECORDS)
         while pending := [n for n in self._bounds if self._unread(n) and len(self._matches[n]) < self._quota]:
             if self._wanted.backward:
                 self._read_backward(consumer, {n: self._unread(n)[-window:] for n in pending}, deadline)
@@ -229,8 +330,8 @@ class Scan:
     def _read_backward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
         newest = {n: deque[Json](maxlen=self._quota - len(self._matches[n])) for n in ranges}
         # A partly read window is discarded, so the first round ignores the deadline until it completes a window. Only
-        # later rounds have windows longer than the quota.
-        has_advanced = any(len(offsets) > self._quota for offsets in ranges.values())
+        # later rounds have longer windows.
+        has_advanced = any(len(offsets) > min(self._quota, PAGE_RECORDS) for offsets in ranges.values())
 
         def visit(message: Message) -> None:
             if record := self._wanted.select(message):
@@ -251,7 +352,7 @@ class Scan:
         merged = heapq.merge(*self._matches.values(), key=lambda match: match["timestamp"], reverse=backward)
         page: list[Json] = []
         taken = dict.fromkeys(self._matches, 0)
-        for record in islice(merged, PAGE_RECORDS):
+        for record in islice(merged, self._wanted.page_records):
             page.append(record)
             number = record["partition"]
             taken[number] += 1

@@ -24,12 +24,15 @@ from aiohttp import web
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.monitoring import assets
 from strandline_cli.client.connection import NoResponseError, explain, read_headers
-from strandline_cli.console import payloads, records
+from strandline_cli.console import payloads, records, skipping
+from strandline_cli.schemas.records import json_line
 
 if TYPE_CHECKING:
     from strandline_cli.console.objects import StoreObjects
     from strandline_cli.console.queries import Queries
     from strandline_cli.console.status import BrokerStatus
+    from strandline_cli.schemas.codec import Codec
+    from strandline_cli.schemas.records import Part
 
 _T = TypeVar("_T")
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -73,8 +76,16 @@ class ConsoleServer:
     """Serves the front end and its data."""
 
     def __init__(
-        self, token: str, queries: Queries, status: BrokerStatus, objects: StoreObjects | None
+        self,
+        token: str,
+        queries: Queries,
+        status: BrokerStatus,
+        objects: StoreObjects | None,
+        codec: Codec | None,
+        cluster_options: skipping.ClusterOptions,
     ) -> None:
+        self._codec = codec
+        self._cluster_options = cluster_options
         self._authorization = f"Bearer {token}".encode()
         self._queries = queries
         self._status = status
@@ -95,7 +106,7 @@ class ConsoleServer:
             f"topics/{_TOPIC}": self._topic,
             "counts": lambda request: run(lambda: queries.record_counts(request.query.getall("topic", []))),
             "groups": lambda _: run(queries.groups),
-            "group": lambda request: run(lambda: queries.group(request.query.get("name", ""))),
+            "group": self._group,
             "acls": lambda _: run(queries.acls),
         }
         if (objects := self._objects) is not None:
@@ -108,6 +119,8 @@ class ConsoleServer:
         record = f"/v1/topics/{_TOPIC}/records/{{partition:[0-9]{{1,9}}}}/{{offset:[0-9]{{1,18}}}}"
         app.router.add_get(record, self._record)
         app.router.add_get(f"{record}/value", self._value)
+        app.router.add_get(f"{record}/line", self._line)
+        app.router.add_get(f"{record}/skip", self._skip)
         return app
 
     async def start(self, listener: socket.socket) -> None:
@@ -162,7 +175,13 @@ class ConsoleServer:
 
     async def _session(self, _: web.Request) -> dict[str, Any]:
         stored = ["users", "tenants", "rebalances"] if self._objects else []
-        return {"server": "console", "user": self._queries.username, "views": ["records", "acls", *stored]}
+        return {
+            "server": "console",
+            "user": self._queries.username,
+            "views": ["records", "acls", *stored],
+            "decodes": self._codec is not None,
+            "uncommitted": self._queries.reads_uncommitted,
+        }
 
     async def _overview(self, _: web.Request) -> dict[str, Any]:
         overview = await self._query_workers.run(self._queries.overview)
@@ -174,29 +193,68 @@ class ConsoleServer:
         topic = await self._query_workers.run(lambda: self._queries.topic(request.match_info["name"]))
         return await self._status.extend_topic(topic)
 
+    async def _group(self, request: web.Request) -> dict[str, Any]:
+        group = await self._query_workers.run(lambda: self._queries.group(request.query.get("name", "")))
+        return await self._status.extend_group(group)
+
     async def _search(self, request: web.Request) -> web.Response:
         try:
             body = orjson.loads(await request.read())
-            wanted = records.parse_search(request.match_info["name"], body, time.time_ns() // 1_000_000)
+            wanted = records.parse_search(
+                request.match_info["name"], body, time.time_ns() // 1_000_000, self._codec
+            )
         except ValueError as error:
             return _error(400, str(error))
         page = await self._search_workers.run(lambda: records.search(*self._queries.connect(), wanted))
         return _json(orjson.dumps(page))
 
     async def _read_record(self, request: web.Request) -> Any:
-        topic, partition, offset = (request.match_info[name] for name in ("name", "partition", "offset"))
+        def read() -> Any:
+            target, admin = self._queries.connect()
+            uncommitted = request.query.get("uncommitted") == "true"
+            return records.read_record(target, admin, *_position(request), uncommitted=uncommitted)
+
+        return await self._search_workers.run(read)
+
+    async def _decode_record(self, request: web.Request) -> tuple[Any, Part, Part]:
+        """Return a record with its key and its value."""
+        try:
+            decoder = records.decoder_for(self._codec, request.query.get("keyType"))
+        except ValueError as error:
+            raise web.HTTPBadRequest(text=str(error)) from None
+        message = await self._read_record(request)
         return await self._search_workers.run(
-            lambda: records.read_record(*self._queries.connect(), topic, int(partition), int(offset))
+            lambda: (message, decoder.key(message.key()), decoder.value(message.value()))
         )
 
     async def _record(self, request: web.Request) -> web.Response:
-        message = await self._read_record(request)
-        return _json(orjson.dumps(payloads.to_json(message, read_headers(message), payloads.FULL)))
+        message, key, value = await self._decode_record(request)
+        return _json(
+            orjson.dumps(payloads.to_json(message, key, value, read_headers(message), payloads.FULL))
+        )
+
+    async def _line(self, request: web.Request) -> web.Response:
+        message, key, value = await self._decode_record(request)
+        return _json(json_line(message, key, value, read_headers(message) or ()))
+
+    async def _skip(self, request: web.Request) -> web.Response:
+        def plan() -> dict[str, Any]:
+            group = self._queries.find_group(request.query.get("group", ""))
+            target, admin = self._queries.connect()
+            return skipping.plan(target, admin, group, *_position(request), self._cluster_options)
+
+        return _json(orjson.dumps(await self._search_workers.run(plan)))
 
     async def _value(self, request: web.Request) -> web.Response:
         value = (await self._read_record(request)).value() or b""
         headers = {**assets.HEADERS, "Content-Disposition": "attachment"}
         return web.Response(body=value, content_type="application/octet-stream", headers=headers)
+
+
+def _position(request: web.Request) -> tuple[str, int, int]:
+    """Return the topic, the partition and the offset in a record's URL."""
+    found = request.match_info
+    return found["name"], int(found["partition"]), int(found["offset"])
 
 
 @web.middleware

@@ -9,11 +9,13 @@ import asyncio
 import logging
 import time
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlencode
 
 import aiohttp
 import orjson
 
 from strandline_broker.cluster.store import StoreError
+from strandline_cli.client.admin.groups import SHARE
 
 if TYPE_CHECKING:
     from strandline_cli.console.objects import StoreObjects
@@ -26,6 +28,7 @@ _TIMEOUT_S: Final = 3.0
 _RETRY_S: Final = 15.0
 """Pause after every address has failed, so that an unreachable port does not delay each response."""
 _MAX_BYTES: Final = 64 << 20
+_MAX_SHARE_TOPICS: Final = 20
 _CLUSTER_FIELDS: Final = (
     *("cluster", "storeAway", "tiered", "conditions", "conditionsLeftOut"),
     *("rebalances", "moves", "movesLeftOut"),
@@ -77,6 +80,26 @@ class BrokerStatus:
             **topic,
             "partitions": [
                 {**partition, **tiers.get(partition["partition"], {})} for partition in topic["partitions"]
+            ],
+        }
+
+    async def extend_group(self, group: Json) -> Json:
+        """Return a share group with `inFlight` and `dropped` in each partition whose leader reports them."""
+        if group["type"] != SHARE:
+            return group
+        topics = sorted({partition["topic"] for partition in group["partitions"]})[:_MAX_SHARE_TOPICS]
+        paths = [f"/v1/deliveries?{urlencode({'group': group['name'], 'topic': topic})}" for topic in topics]
+        responses = await asyncio.gather(*(self._get(path, "partitions") for path in paths))
+        counts = {
+            (topic, row["partition"]): {"inFlight": row.get("inFlight"), "dropped": row.get("dropped")}
+            for topic, found in zip(topics, responses, strict=True)
+            for row in (found["partitions"] if found else ())
+        }
+        return {
+            **group,
+            "partitions": [
+                {**partition, **counts.get((partition["topic"], partition["partition"]), {})}
+                for partition in group["partitions"]
             ],
         }
 

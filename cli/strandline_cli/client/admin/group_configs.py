@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
@@ -18,6 +18,14 @@ _DESCRIBE_TIMEOUT_S: Final = 5.0
 _DENIED: Final = "they need the permission DescribeConfigs on the group"
 
 
+class Entry(NamedTuple):
+    """A config of a group. `is_default` means that the group does not set it."""
+
+    name: str
+    value: str
+    is_default: bool
+
+
 def describe_configs(
     admin: AdminClient, names: Collection[str], *, check_permission: bool = True
 ) -> tuple[dict[str, dict[str, str]], dict[str, str]]:
@@ -25,11 +33,22 @@ def describe_configs(
 
     `check_permission` avoids a logged denial for a user without DescribeConfigs. The check needs Describe.
     """
+    found, omitted = describe_entries(admin, names, check_permission=check_permission)
+    return {
+        name: {entry.name: entry.value for entry in entries if not entry.is_default}
+        for name, entries in found.items()
+    }, omitted
+
+
+def describe_entries(
+    admin: AdminClient, names: Collection[str], *, check_permission: bool = True
+) -> tuple[dict[str, list[Entry]], dict[str, str]]:
+    """Like `describe_configs`, but include the defaults."""
     from confluent_kafka import KafkaError
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
     # The empty group id is valid for offsets, but it cannot have configs.
-    found: dict[str, dict[str, str]] = {name: {} for name in names if not name}
+    found: dict[str, list[Entry]] = {name: [] for name in names if not name}
     wanted = [name for name in names if name]
     omitted = dict.fromkeys(_denied(admin, wanted) if check_permission else (), _DENIED)
     resources = [ConfigResource(ConfigResource.Type.GROUP, name) for name in wanted if name not in omitted]
@@ -37,7 +56,7 @@ def describe_configs(
     for resource, future in futures.items():
         # Kafka before 4.0 has no group configs, and rejects the resource type.
         if is_error(future, KafkaError.INVALID_REQUEST, KafkaError._UNSUPPORTED_FEATURE):
-            found[resource.name] = {}
+            found[resource.name] = []
         elif is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED):
             omitted[resource.name] = _DENIED
         else:
@@ -46,11 +65,10 @@ def describe_configs(
             except click.ClickException as error:
                 omitted[resource.name] = f"the request failed: {error.message}"
                 continue
-            found[resource.name] = {
-                key: entry.value
+            found[resource.name] = [
+                Entry(key, entry.value, entry.source != ConfigSource.GROUP_CONFIG.value)
                 for key, entry in sorted(entries.items())
-                if entry.source == ConfigSource.GROUP_CONFIG.value
-            }
+            ]
     return found, omitted
 
 

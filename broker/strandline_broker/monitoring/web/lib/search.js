@@ -22,7 +22,12 @@ export class Search {
   skipped = 0;
   offline = [];
   warnings = [];
+  /** Why a filter could not look into some record, or null. */
+  undecoded = null;
   error = null;
+  /** The id of the record whose skip command is displayed, and the last export. */
+  skipping = null;
+  exported = null;
   #cursor = {};
   #newest = null;
   // The identities of the running loops. A loop exits when its identity is replaced.
@@ -43,7 +48,17 @@ export class Search {
   }
 
   get canTail() {
-    return this.#newest !== null && this.query.backward;
+    return this.#newest !== null && this.query.backward && !this.query.until;
+  }
+
+  get isFiltered() {
+    return Boolean(this.query.key || this.query.text || this.query.fields);
+  }
+
+  /** Return the path that reads a record again in the way that this search did. */
+  recordPath(record, suffix = "") {
+    const { keyType, uncommitted } = this.query;
+    return `${this.path}/records/${recordId(record)}${suffix}?${new URLSearchParams({ uncommitted, ...(keyType && { keyType }) })}`;
   }
 
   stop() {
@@ -109,6 +124,7 @@ export class Search {
     try {
       const page = await requestJson(`${this.path}/search`, { body: { ...this.query, ...position } });
       this.offline = page.offline;
+      this.undecoded ??= page.undecoded;
       if (page.warnings.length) this.warnings = page.warnings;
       return page;
     } catch (error) {
@@ -124,9 +140,9 @@ export class Search {
     const details = { record };
     this.expanded.set(recordId(record), details);
     const parts = [record.key, record.value, ...record.headers.map((header) => header.value)];
-    if (!parts.some((part) => part?.truncated) && record.headers.length >= record.headerCount) return;
+    if (!parts.some((part) => part?.truncated || part?.decoded?.truncated) && record.headers.length >= record.headerCount) return;
     try {
-      details.record = await requestJson(`${this.path}/records/${recordId(record)}`);
+      details.record = { ...record, ...(await requestJson(this.recordPath(record))) };
     } catch (error) {
       details.error = error;
     }

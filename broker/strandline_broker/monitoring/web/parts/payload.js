@@ -1,6 +1,7 @@
 // Displays a record's key, value or header as formatted JSON, as text or as hex.
 //
-// A payload is null, or `{size, truncated}` with `text` or `hex`.
+// A payload is null, or `{size, truncated}` with `text` or `hex`. A key or value may also have `decoded`, a payload
+// of JSON, with its `schema`. Otherwise it may have the `error` of decoding, or a `possibleSchemaId`.
 
 import { h } from "../lib/dom.js";
 import { visible } from "../lib/format.js";
@@ -11,24 +12,30 @@ const MAX_INDENT = 24;
 const MAX_HEX_BYTES = 64 << 10;
 const MAX_INLINE_CHARACTERS = 300;
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
+const SCHEMA_TYPES = { AVRO: "Avro", PROTOBUF: "Protobuf", JSON: "JSON Schema" };
 const rendered = new WeakMap();
+
+export const schemaType = ({ type }) => SCHEMA_TYPES[type] ?? type;
 
 /** Return a payload on one line. */
 export function inline(payload, limit = MAX_INLINE_CHARACTERS) {
   if (payload === null) return h("span.null", "null");
+  if (payload.decoded) return [h("span.tag.accent", schemaType(payload.schema)), inline(payload.decoded, limit)];
   if (payload.size === 0) return h("span.null", "empty");
   const whole = payload.text ?? payload.hex.replace(/..(?!$)/g, "$& ");
   const text = visible(whole.slice(0, limit)) + (payload.truncated || whole.length > limit ? "…" : "");
-  return payload.hex ? [h("span.tag", "hex"), text] : text;
+  return payload.hex ? [payload.error ? h("span.tag.warn", "not decoded") : h("span.tag", "hex"), text] : text;
 }
 
 /** Return the formats in which a payload can be displayed, the best one first. */
 export function formatsOf(payload) {
+  if (payload.decoded) return ["JSON", "Hex"];
   return cached(payload, "formats", () => (payload.hex ? ["Hex"] : isJson(payload) ? ["JSON", "Text", "Hex"] : ["Text", "Hex"]));
 }
 
 /** Return a payload's content in a format, and the number of bytes that the content covers. */
 export function formatted(payload, format) {
+  if (payload.decoded && format === "JSON") return formatted(payload.decoded, formatsOf(payload.decoded)[0]);
   return cached(payload, format, () => {
     const data = payload.hex ? Uint8Array.from(payload.hex.match(/../g), (pair) => Number.parseInt(pair, 16)) : new TextEncoder().encode(payload.text);
     if (format === "Hex") return [hexDump(data.subarray(0, MAX_HEX_BYTES)), Math.min(data.length, MAX_HEX_BYTES)];

@@ -1,6 +1,6 @@
 // Small elements that the views share.
 
-import { h } from "../lib/dom.js";
+import { h, refresh } from "../lib/dom.js";
 import { UNKNOWN, duration, number, sentence, visible } from "../lib/format.js";
 import { currentRoute, href, setParams } from "../lib/router.js";
 import { changePerSecond } from "../lib/trends.js";
@@ -14,6 +14,18 @@ export const empty = (title, ...hint) => h("div.empty", h("strong", title), h("p
 export const notice = (tone, ...content) => h("div.notice", { class: tone, role: tone === "bad" ? "alert" : null }, content);
 export const button = (text, onclick, props = {}) => h("button", { type: "button", onclick, ...props }, text);
 export const card = (title, ...content) => h("section.card", title && h("h2", title), content);
+
+// The text that was last copied, and whether that worked.
+let copied = {};
+
+export function copyButton(text, label) {
+  const copy = async () => {
+    const outcome = await navigator.clipboard.writeText(text).then(() => "Copied", () => "Copying is blocked");
+    copied = { text, outcome };
+    refresh();
+  };
+  return button(copied.text === text ? copied.outcome : label, copy);
+}
 
 export function heading(title, { parent, badges, text } = {}) {
   return h(

@@ -3,16 +3,19 @@
 
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { UNKNOWN, compact, completeSum, duration, isKnown, number, plural, visible } from "../lib/format.js";
+import { UNKNOWN, compact, completeSum, duration, isKnown, number, plural, sentence, visible } from "../lib/format.js";
 import { watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
+import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
 import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
 
 // Three times the default of auto.commit.interval.ms.
 const STALLED_AFTER_MS = 15_000;
 const SHARE_NOTE = "The group is done with all records before the start offset. The lag omits later records that are acknowledged or archived.";
+const DELIVERY_NOTE = "Members hold a lock on records in flight. Dropped records reached the delivery limit since the partition's leader started.";
+const UNKNOWN_NOTE = "A dash means unknown, because only the leader's HTTP port reports them; see the console's option --status-url.";
 // When each lagging partition of the displayed group was first seen with its current member and committed offset.
 let progress = { group: null, since: new Map() };
 
@@ -32,7 +35,7 @@ function withStalls(group) {
   }
   return group.partitions.map((one) => {
     const idleMs = progress.now - progress.since.get(progressKey(group, one));
-    return { ...one, stalledMs: idleMs >= STALLED_AFTER_MS ? idleMs : 0 };
+    return { ...one, group: group.type === "share" ? null : group.name, stalledMs: idleMs >= STALLED_AFTER_MS ? idleMs : 0 };
   });
 }
 
@@ -44,17 +47,21 @@ function details(group) {
   for (const one of partitions) for (const id of one.members) members.get(id).partitions.push(one);
   const isShare = group.type === "share";
   const lag = partitions.length > 0 ? completeSum(partitions, (one) => one.lag) : null;
+  const total = (valueOf) => number(partitions.length > 0 ? completeSum(partitions, valueOf) : null);
   const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
   return [
     tiles(
       ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag))],
+      isShare && ["In flight", total((one) => one.inFlight), "records"],
+      isShare && ["Dropped", total((one) => one.dropped), "since leader start"],
       ["Members", number(members.size), plural(partitions.length, "partition")],
       ["Type", groupType(group.type), group.assignor && `${visible(group.assignor)} assignor`],
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
     ),
     stalled.length > 0 && stallNotice(stalled, members),
     card("Members", memberTable([...members.values()], isShare)),
-    card("Partitions", partitionTable(partitions, members, isShare), isShare && h("p.footnote", SHARE_NOTE)),
+    card("Partitions", partitionTable(partitions, members, isShare), isShare && h("p.footnote", `${SHARE_NOTE} ${DELIVERY_NOTE} `, partitions.some((one) => !isKnown(one.dropped)) && UNKNOWN_NOTE)),
+    group.settings && card("Settings", group.settings.problem ? empty("The settings are hidden", `${sentence(group.settings.problem)}.`) : settingsTable(group.settings, "settings-")),
   ];
 }
 
@@ -69,8 +76,8 @@ function stallNotice([worst, ...others], members) {
   );
 }
 
-function nextRecordLink({ topic, partition, committed }, text) {
-  return h("a", { href: href(["topics", topic, "records"], { start: "offset", at: committed ?? 0, partition }) }, text);
+function nextRecordLink({ topic, partition, committed, group }, text) {
+  return h("a", { href: href(["topics", topic, "records"], { start: "offset", at: committed ?? 0, partition, group }) }, text);
 }
 
 function memberTable(members, isShare) {
@@ -94,6 +101,11 @@ function memberTable(members, isShare) {
 
 function partitionTable(partitions, members, isShare) {
   const maxLag = partitions.reduce((max, one) => Math.max(max, one.lag ?? 0), 0);
+  const linkOf = (one) => one.lag > 0 && nextRecordLink(one, isShare ? "Oldest record" : "Next record");
+  const clientCell = (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")];
+  // A phone has no room for all columns, so the first one also shows the link and the client or the deliveries.
+  const summary = (one) => (isShare ? muted(`${number(one.inFlight)} in flight, ${number(one.dropped)} dropped`) : clientCell(one));
+  const partitionCell = (one) => [topicLink(one.topic), muted(` ${one.partition}`), h("div.narrow", summary(one)), h("div.narrow", linkOf(one))];
   const clientOf = (one) => members.get(one.member)?.client ?? "";
   return table({
     label: "Partitions",
@@ -101,13 +113,15 @@ function partitionTable(partitions, members, isShare) {
     order: "-Lag",
     whenEmpty: empty(isShare ? "No start offsets" : "No committed offsets"),
     columns: [
-      { title: "Partition", cell: (one) => [topicLink(one.topic), muted(` ${one.partition}`)], sort: (one) => `${one.topic} ${one.partition}` },
-      isShare && { title: "Members", numeric: true, cell: (one) => number(one.members.length), sort: (one) => one.members.length },
-      !isShare && { title: "Client", cell: (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")], sort: clientOf },
-      { title: isShare ? "Start offset" : "Committed", numeric: true, wide: true, cell: (one) => number(one.committed) },
+      { title: "Partition", cell: partitionCell, sort: (one) => `${one.topic} ${one.partition}` },
+      isShare && { title: "Members", numeric: true, wide: true, cell: (one) => number(one.members.length), sort: (one) => one.members.length },
+      !isShare && { title: "Client", wide: true, cell: clientCell, sort: clientOf },
+      { title: isShare ? "Start offset" : "Committed", numeric: true, cell: (one) => number(one.committed) },
       { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
       { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
-      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), nextRecordLink(one, isShare ? "Oldest record" : "Next record")) },
+      isShare && { title: "In flight", numeric: true, wide: true, cell: (one) => number(one.inFlight), sort: (one) => one.inFlight },
+      isShare && { title: "Dropped", numeric: true, wide: true, cell: (one) => number(one.dropped), sort: (one) => one.dropped },
+      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), linkOf(one)) },
     ],
   });
 }

@@ -1,42 +1,49 @@
 // The record browser. The URL holds the search, so a result can be reloaded and shared.
 
 import { h, refresh } from "../lib/dom.js";
-import { isKnown, number, plural, sentence } from "../lib/format.js";
+import { Export } from "../lib/export.js";
+import { isKnown, number, plural, sentence, visible } from "../lib/format.js";
 import { onNavigate, setParams } from "../lib/router.js";
 import { MAX_RECORDS, Search } from "../lib/search.js";
 import { recordItem } from "../parts/record.js";
 import { button, card, empty, notice } from "../parts/widgets.js";
 
 const STARTS = { "": "Newest", oldest: "Oldest", time: "Time", offset: "Offset" };
-const FIELDS = ["start", "at", "partition", "key", "text"];
+const KEY_TYPES = { text: "Text", int: "Integer", long: "Long", uuid: "UUID" };
+const FIELDS = ["start", "at", "until", "partition", "keyType", "key", "text", "fields", "aborted"];
 // The running search, and the form's values before they are submitted.
 let current = null;
 
 onNavigate(() => {
   current?.search.stop();
+  current?.search.exported?.stop();
   current = null;
 });
 
-export function recordsTab(summary, topic, params) {
+export function recordsTab(app, summary, topic) {
+  const { params } = app.route;
   const values = Object.fromEntries(FIELDS.map((name) => [name, params[name] ?? ""]));
   const identity = JSON.stringify([summary.name, values]);
   if (current?.identity !== identity) {
     current?.search.stop();
-    current = { identity, draft: values, search: new Search(summary.name, queryOf(values)) };
+    current?.search.exported?.stop();
+    current = { identity, draft: values, search: new Search(summary.name, queryOf(values, app.session)) };
     current.search.loadMore();
   }
   const { search } = current;
   if (search.error?.status === 403) return card(null, empty("You may not read this topic", `${sentence(search.error.message)}.`));
   const volumeStarts = new Map(topic?.partitions.map((one) => [one.partition, one.volumeStart]));
-  const context = { topic: summary.name, search, isInBucket: (record) => record.offset < volumeStarts.get(record.partition) };
+  const context = { app, topic: summary.name, search, isInBucket: (record) => record.offset < volumeStarts.get(record.partition) };
   return card(
     null,
-    searchForm(summary.leaders.length),
-    search.error && notice("bad", sentence(search.error.message), "."),
+    searchForm(summary.leaders.length, app.session),
+    search.error && notice("bad", visible(sentence(search.error.message)), "."),
     search.offline.length > 0 && notice("warn", `These partitions have no leader and were not searched: ${search.offline.join(", ")}.`),
     search.warnings.length > 0 && notice("warn", search.warnings.map((text) => `${sentence(text)}. `)),
-    !search.records.length && search.remaining === 0 && openTransactionNotice(topic),
-    statusBar(search),
+    search.undecoded && notice("warn", h("strong", "Some records are not decoded, so the filters may miss them. "), visible(sentence(search.undecoded)), "."),
+    exportNotice(search.exported),
+    !search.records.length && search.remaining === 0 && !search.query.uncommitted && openTransactionNotice(topic),
+    statusBar(search, summary.name),
     search.records.length ? recordList(search, context) : search.remaining === 0 && noRecords(values, search),
     search.remaining > 0 && h("footer.pager", moreButton(search)),
   );
@@ -49,15 +56,26 @@ function parseLocalTime(text) {
   return clock && new Date().setHours(...clock.slice(1).map((part) => Number(part ?? 0)));
 }
 
-function queryOf({ start, at, partition, key, text }) {
-  const localTime = parseLocalTime(at);
-  const from = { oldest: "beginning", offset: at.replaceAll(",", ""), time: localTime ? `@${localTime}` : at.replace(/^\d+$/, "@$&") }[start];
+function timeOf(text) {
+  const localTime = parseLocalTime(text);
+  return localTime ? `@${localTime}` : text.replace(/^\d+$/, "@$&");
+}
+
+const showsAborted = ({ aborted }, session) => (aborted ? aborted === "true" : Boolean(session.uncommitted));
+
+function queryOf(values, session) {
+  const { start, at, until, partition, keyType, key, text, fields } = values;
+  const from = { oldest: "beginning", offset: at.replaceAll(",", ""), time: timeOf(at) }[start];
   return {
     from: from ?? "end",
     backward: from === undefined,
     ...(/^\d+$/.test(partition) && { partition: Number(partition) }),
     ...(key && { key }),
+    ...(keyType && { keyType }),
     ...(text && { text }),
+    ...(fields.trim() && { fields }),
+    ...(until.trim() && { until: timeOf(until.trim()) }),
+    uncommitted: showsAborted(values, session),
   };
 }
 
@@ -70,7 +88,7 @@ function submit(event) {
 
 const needsPosition = ({ start }) => start === "time" || start === "offset";
 
-function searchForm(partitions) {
+function searchForm(partitions, session) {
   const { draft } = current;
   const bind = (name) => ({
     value: draft[name],
@@ -86,14 +104,24 @@ function searchForm(partitions) {
     return field(label, h("select", { ...bind(name), onchange, "aria-label": label }, options.map(([value, text]) => h("option", { value }, text))));
   };
   const input = (name, placeholder, props) => h("input", { ...bind(name), placeholder, spellcheck: "false", autocomplete: "off", autocapitalize: "off", ...props });
+  const toggleAborted = (event) => {
+    current.draft.aborted = String(event.target.checked);
+    if (!needsPosition(current.draft) || current.draft.at) submit(event);
+  };
+  const updated = (box) => (box.checked = showsAborted(draft, session));
   return h(
     "form.toolbar.search",
     { onsubmit: submit },
     select("start", "Start from", Object.entries(STARTS)),
     needsPosition(draft) && field(STARTS[draft.start], input("at", draft.start === "time" ? "18:00 or 15m" : "42", { required: true }), "grow"),
+    field("Until", input("until", "Now"), "grow"),
     select("partition", "Partition", [["", "All"], ...Array.from({ length: partitions }, (_, index) => [String(index), index])]),
-    field("Key", input("key", "Exact key"), "grow"),
-    field("Contains", input("text", "Any text", { type: "search" }), "grow-more"),
+    select("keyType", "Key type", [["", session.decodes ? "Automatic" : "Text"], ...Object.entries(KEY_TYPES).slice(session.decodes ? 0 : 1)]),
+    field("Key", input("key", "Exact key"), "grow-more"),
+    h("div.break"),
+    field("Contains", input("text", "Any text", { type: "search" }), "grow"),
+    field("Fields", input("fields", "user.name = Ada and total > 9"), "grow-more whole"),
+    h("label.switch", h("input", { type: "checkbox", onchange: toggleAborted, updated }), "Aborted records"),
     h("button.primary", { type: "submit" }, "Search"),
   );
 }
@@ -102,21 +130,40 @@ function openTransactionNotice(topic) {
   const [first, ...others] = topic?.partitions.filter((one) => isKnown(one.stable) && one.stable < one.end) ?? [];
   if (!first) return null;
   const more = others.length ? `, and in ${plural(others.length, "more partition")}` : "";
-  return notice("warn", `A transaction is open in partition ${first.partition} from offset ${number(first.stable)}${more}. With read_committed, the default here, records from there on are hidden.`);
+  return notice("warn", `A transaction is open in partition ${first.partition} from offset ${number(first.stable)}${more}. Records from there on are hidden, unless you select Aborted records.`);
 }
 
-function statusBar(search) {
+function exportNotice(exported) {
+  if (!exported || exported.isRunning || exported.isComplete) return null;
+  const reason = exported.error ? `${visible(sentence(exported.error.message))}.` : "Narrow the search, or use strandline consume --json, which has no limit.";
+  return notice("warn", h("strong", `The export is incomplete, with ${plural(exported.count, "record")}. `), reason);
+}
+
+function exportButton(search, topic) {
+  const { exported } = search;
+  if (exported?.isRunning) return button(`Stop the export at ${number(exported.count)}`, () => exported.stop());
+  const start = () => {
+    search.exported = new Export();
+    search.exported.run(search, `${topic}.jsonl`);
+    refresh();
+  };
+  return search.records.length > 0 && button("Export", start, { title: "Save all matches as JSON Lines" });
+}
+
+function statusBar(search, topic) {
   const { records, query, isLoading, isLive } = search;
   const parts = [
     isLoading ? "Searching…" : `${plural(records.length, "record")}, ${query.backward ? "newest" : "oldest"} first`,
-    (query.key || query.text) && `${plural(search.searched, "offset")} searched${search.remaining ? `, ${number(search.remaining)} to go` : ""}`,
+    search.isFiltered && `${plural(search.searched, "offset")} searched${search.remaining ? `, ${number(search.remaining)} to go` : ""}`,
     search.skipped > 0 && `${plural(search.skipped, "offset")} skipped to keep up`,
     records.length === MAX_RECORDS && "earlier results were dropped",
+    search.exported?.isComplete && `${number(search.exported.count)} exported`,
   ];
   return h(
     "div.search-status",
     h("span", { role: "status", "aria-live": isLive ? "off" : null }, parts.filter(Boolean).join(" · ")),
     isLoading && search.remaining !== null && button("Stop", () => search.stop()),
+    exportButton(search, topic),
     search.canTail && button("Live tail", () => (isLive ? search.stop() : search.tail()), { class: "live", "aria-pressed": String(isLive) }),
   );
 }
@@ -138,12 +185,14 @@ function moveFocus(event) {
 }
 
 function moreButton(search) {
-  const text = search.query.key || search.query.text ? "Continue the search" : search.query.backward ? "Load older records" : "Load newer records";
+  const text = search.isFiltered ? "Continue the search" : search.query.backward ? "Load older records" : "Load newer records";
   return button(text, () => search.isLoading || search.loadMore(), { "aria-disabled": String(search.isLoading) });
 }
 
 function noRecords(values, search) {
   if (search.isLive) return empty("Waiting for records");
-  if (values.key || values.text) return empty("No record matches", "A key must match exactly. Contains finds part of a key.");
+  if (values.fields) return empty("No record matches", "Fields are those of JSON or decoded values. Names and = are case-sensitive, and ~ finds part of a value.");
+  if (search.isFiltered) return empty("No record matches", "A key must match exactly, and a binary key needs its key type. Contains finds part of a key.");
+  if (values.until) return empty("No records in this range", "Choose an earlier start or a later end.");
   return needsPosition(values) ? empty("No records from this position", "Choose an earlier time or offset.") : empty("No records", "Start the live tail to see records as they arrive.");
 }

@@ -6,8 +6,9 @@ import { UNKNOWN, bytes, compact, isKnown, number, plural, rate, sentence, setti
 import { watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { aclTable, appliesTo } from "../parts/acl-table.js";
+import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, filterBox, filtered, groupLink, groupState, groupType, heading, loaded, muted, tiles } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, filterBox, groupLink, groupState, groupType, heading, loaded, muted, tiles } from "../parts/widgets.js";
 import { recordsTab } from "./records.js";
 import { topicBadge } from "./topics.js";
 
@@ -22,7 +23,7 @@ export function topicView(app) {
   const details = watch(`v1/topics/${name}`);
   const tab = Object.hasOwn(TABS, app.route.tab) ? app.route.tab : app.isConsole ? "records" : "partitions";
   const content = {
-    records: () => (app.isConsole ? recordsTab(summary, details.data, app.route.params) : card(null, consoleHint("Records"))),
+    records: () => (app.isConsole ? recordsTab(app, summary, details.data) : card(null, consoleHint("Records"))),
     partitions: () => loaded(details, (topic) => partitionsTab(topic, app.isConsole)),
     consumers: () => loaded(watchGroups(app), ({ groups }) => consumersTab(name, groups, app.isConsole)),
     settings: () => loaded(details, (topic) => settingsTab(topic)),
@@ -113,22 +114,7 @@ function consumersTab(name, groups, isConsole) {
 
 function settingsTab({ config, defaults }) {
   if (!config) return card(null, empty("The settings are hidden", "Your user does not have the permission DescribeConfigs on this topic."));
-  const rowsOf = (settings, isOwn) => Object.entries(settings ?? {}).sort().map(([name, value]) => ({ name, value, isOwn }));
-  const valueOf = (one) => settingInUnits(one.name, one.value) ?? (one.value || muted("none"));
-  return card(
-    null,
-    h("div.toolbar", filterBox("Filter settings")),
-    table({
-      label: "Settings",
-      rows: filtered([...rowsOf(config, true), ...rowsOf(defaults, false)], (one) => one.name),
-      whenEmpty: empty("All settings have their default values"),
-      columns: [
-        { title: "Setting", cell: (one) => [h("code", one.name), one.isOwn && defaults && badge("not default", "accent")] },
-        { title: "Value", cell: valueOf },
-        { title: "Exact value", wide: true, cell: (one) => settingInUnits(one.name, one.value) && muted(one.value) },
-      ],
-    }),
-  );
+  return card(null, h("div.toolbar", filterBox("Filter settings")), settingsTable({ config, defaults }));
 }
 
 function aclsTab(name, { acls, problem }) {

@@ -1,0 +1,57 @@
+// Saves all matches of a search as JSON Lines, in the format of `strandline consume --json`.
+
+import { request, requestJson } from "./api.js";
+import { refresh, save } from "./dom.js";
+
+const MAX_RECORDS = 10_000;
+const MAX_CHARACTERS = 128 << 20;
+// About five minutes of searching.
+const MAX_REQUESTS = 150;
+
+export class Export {
+  count = 0;
+  isRunning = true;
+  /** Whether the file has every match. */
+  isComplete = false;
+  error = null;
+  // Lines stay text, because parsing them would round large numbers.
+  #lines = [];
+  #characters = 0;
+
+  /** Save what was found until the search ends, fails, reaches a limit or is stopped. */
+  async run(search, fileName) {
+    try {
+      await this.#collect(search);
+    } catch (error) {
+      this.error = error;
+    }
+    if (this.count > 0) save(new Blob(this.#lines, { type: "application/jsonl" }), fileName);
+    this.#lines = [];
+    this.stop();
+  }
+
+  stop() {
+    this.isRunning = false;
+    refresh();
+  }
+
+  async #collect(search) {
+    let cursor = {};
+    for (let requests = 0; requests < MAX_REQUESTS && this.isRunning; requests++) {
+      const page = await requestJson(`${search.path}/search`, { body: { ...search.query, cursor, export: true } });
+      for (const record of page.records) {
+        if (!this.isRunning || this.count === MAX_RECORDS || this.#characters > MAX_CHARACTERS) return;
+        const line = record.line ?? (await (await request(search.recordPath(record, "/line"))).text());
+        this.#lines.push(record.transaction ? `${line.slice(0, -1)},"transaction":"${record.transaction}"}\n` : `${line}\n`);
+        this.#characters += line.length;
+        this.count++;
+      }
+      refresh();
+      if (page.remaining === 0) {
+        this.isComplete = page.offline.length === 0;
+        return;
+      }
+      cursor = page.cursor;
+    }
+  }
+}

@@ -1,0 +1,128 @@
+"""The console's filters on the content of records: text anywhere, and conditions on the fields of JSON.
+
+A field filter is `PATH OPERATOR VALUE`, or several of them joined by `and`: `customer.name = Ada and total > 100`. A path
+that passes through an array reaches each of its items, and a condition holds if it holds for any value that it reaches.
+"""
+
+from __future__ import annotations
+
+import json
+import operator
+import re
+from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from strandline_cli.client import exact_json
+
+KEY: Final = "@key"
+_MAX_CHARACTERS: Final = 2_000
+_QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
+_NAME: Final = rf'{_QUOTED}|[^\s."=!<>~]+'
+_CONDITION: Final = re.compile(
+    rf"""\s*(?P<path>(?:{_NAME})(?:\.(?:{_NAME}))*)\s*(?P<operator>==?|!=|<=?|>=?|~)\s*
+    (?P<value>{_QUOTED}|'[^']*'|[^\s"'=<>].*?)(?:\s+(?:and|&&)\s+(?=\S)|\s*\Z)""",
+    re.VERBOSE | re.IGNORECASE,
+)
+_JOINED: Final = re.compile(r"""[^"'].*(\s(or|\|\|)\s.*[=<>~]|\sand$)""", re.IGNORECASE)
+"""A value without quotes that is more likely a mistake than a text."""
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
+_ESCAPES: Final = re.compile(rb'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
+_ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+def contains(data: bytes, lowered: bytes) -> bool:
+    """Return whether data has a text, as it is stored or with JSON's escapes resolved. ASCII case is ignored."""
+    if lowered in data.lower():
+        return True
+    if b"\\" not in data:
+        return False
+    resolved = _ESCAPES.sub(lambda match: json.loads(b'"%s"' % match[0]).encode(errors="replace"), data)
+    return lowered in resolved.lower()
+
+
+class Condition(NamedTuple):
+    """A comparison of a field with `text`. `number` is set if the text was typed as a number."""
+
+    path: tuple[str, ...]
+    operator: str
+    text: str
+    number: Decimal | None
+
+    def holds(self, field: Any) -> bool:
+        """Compare one value. Numbers are compared exactly, also those in strings, as Protobuf's 64-bit numbers are."""
+        text = field if isinstance(field, str) else exact_json.dumps(field).decode()
+        if self.operator == "~":
+            return self.text.casefold() in text.casefold()
+        number = _number(text)
+        pair = (text, self.text) if number is None or self.number is None else (number, self.number)
+        if self.operator not in _ORDERS:
+            return (pair[0] == pair[1]) != (self.operator == "!=")
+        is_comparable = isinstance(field, str) if self.number is None else number is not None
+        return is_comparable and _ORDERS[self.operator](*pair)
+
+
+def parse(text: str) -> tuple[Condition, ...]:
+    """Parse a field filter. Raises ValueError."""
+    if len(text) > _MAX_CHARACTERS:
+        raise ValueError(f"the field filter is longer than {_MAX_CHARACTERS} characters")
+    conditions, position = [], 0
+    while text[position:].strip():
+        match = _CONDITION.match(text, position)
+        if match is None or _JOINED.match(match["value"]):
+            raise ValueError(
+                "write the field filter as in customer.name = Ada and total > 100; its operators are =, !=, <, <=, >, "
+                ">= and ~ (contains), and only `and` joins conditions"
+            )
+        dotted = re.sub(r"\[([0-9]+)\]", r".\1", match["path"].removeprefix("$."))
+        path = tuple(map(_unquote, re.findall(_NAME, dotted)))
+        conditions.append(
+            Condition(path, match["operator"], _unquote(match["value"]), _number(match["value"]))
+        )
+        position = match.end()
+    return tuple(conditions)
+
+
+def matches(conditions: Sequence[Condition], key: bytes | None, value: bytes | None) -> bool:
+    """Return whether all conditions hold for a record. A path that begins with `@key` applies to the key."""
+    documents: dict[bool, Any] = {}
+    try:
+        for condition in conditions:
+            is_key = condition.path[0] == KEY
+            if is_key not in documents:
+                documents[is_key] = exact_json.loads((key if is_key else value) or b"")
+            if not any(map(condition.holds, _reach(documents[is_key], condition.path[is_key:]))):
+                return False
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _reach(value: Any, path: Sequence[str]) -> Iterator[Any]:
+    if isinstance(value, list):
+        if path and re.fullmatch(r"[0-9]{1,9}", path[0]):
+            value, path = value[int(path[0]) : int(path[0]) + 1], path[1:]
+        for item in value:
+            yield from _reach(item, path)
+    elif not path:
+        yield value
+    elif isinstance(value, dict) and path[0] in value:
+        yield from _reach(value[path[0]], path[1:])
+
+
+def _number(text: str) -> Decimal | None:
+    return Decimal(text) if _NUMBER.fullmatch(text) else None
+
+
+def _unquote(text: str) -> str:
+    try:
+        return str(json.loads(text)) if text[0] == '"' else text[1:-1] if text[0] == "'" else text
+    except ValueError:
+        raise ValueError(
+            f"{text} in the field filter is not a JSON string; write a backslash twice"
+        ) from None

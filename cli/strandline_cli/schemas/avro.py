@@ -1,0 +1,251 @@
+"""Avro as the JSON that people write: a union's value has no wrapper, bytes are Base64, and times are ISO 8601.
+
+A union of several named types keeps the wrapper of Avro's JSON encoding, `{"shop.Refund": {...}}`, because the value alone
+may not identify the type. Encoding accepts that wrapper for every union.
+"""
+
+from __future__ import annotations
+
+import base64
+import io
+import json
+import math
+import re
+import struct
+from collections.abc import Callable
+from datetime import date, datetime, time
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+import fastavro
+from fastavro.read import LOGICAL_READERS
+
+from strandline_cli.client import exact_json
+from strandline_cli.client.exact_json import Number
+from strandline_cli.schemas.model import Schema, SchemaError
+
+_BITS: Final = {"int": 32, "long": 64}
+_NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+_TIMES: Final[dict[str, Callable[[str], date | time]]] = {
+    "date": date.fromisoformat,
+    **dict.fromkeys(("time-millis", "time-micros"), time.fromisoformat),
+    **{
+        f"{zone}timestamp-{unit}": datetime.fromisoformat
+        for zone in ("", "local-")
+        for unit in ("millis", "micros")
+    },
+}
+# A value may fit several branches of a union. These branches could change it, so they are tried last, in this order.
+_LAST_BRANCHES: Final = {"bytes": 1, "fixed": 1, "double": 2, "float": 3}
+
+
+def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
+    """Show a value that Python's type cannot hold, such as the largest long as a timestamp, as it is stored."""
+
+    def run(data: Any, *schemas: Any) -> Any:
+        try:
+            return read(data, *schemas)
+        except (OverflowError, ValueError):
+            return data
+
+    return run
+
+
+LOGICAL_READERS.update({name: _or_stored_value(read) for name, read in LOGICAL_READERS.items()})
+
+
+class Avro:
+    """See `Format`."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._named: dict[str, Any] = {}
+        for _, text in schema.references:
+            self._parse(json.loads(text))
+        # Only a record keeps the named types after parsing. A record of one field has the same encoding as that field.
+        field = {"name": "value", "type": json.loads(schema.text)}
+        wrapper = {"type": "record", "name": "strandline_wrapper", "fields": [field]}
+        self._wrapper = self._parse(wrapper)
+        self._root: Any = self._resolve(self._wrapper["fields"][0]["type"])
+
+    def _parse(self, schema: Any) -> Any:
+        # Registries have accepted invalid defaults, such as null for a string. Decoding needs no defaults.
+        return fastavro.parse_schema(schema, self._named, _ignore_default_error=True)
+
+    def decode(self, data: bytes) -> tuple[bytes, str]:
+        """See `Format.decode`."""
+        if self._is_raw:
+            return exact_json.dumps(_to_json(data)), ""
+        stream = io.BytesIO(data)
+        try:
+            record: Any = fastavro.schemaless_reader(
+                stream, self._wrapper, None, return_record_name=True, return_record_name_override=True
+            )
+        except (EOFError, IndexError):
+            raise SchemaError("the data is truncated, or was written with another schema") from None
+        if extra := len(data) - stream.tell():
+            raise SchemaError(
+                f"{extra} {'byte follows' if extra == 1 else 'bytes follow'} the end of the data"
+            )
+        name = self._root.get("name", "") if isinstance(self._root, dict) else ""
+        return exact_json.dumps(_to_json(record["value"])), name
+
+    def encode(self, text: bytes, message: str) -> bytes:
+        """See `Format.encode`."""
+        value = self._convert(exact_json.loads(text), self._root, "", is_default=False)
+        if self._is_raw:
+            return bytes(value)
+        stream = io.BytesIO()
+        fastavro.schemaless_writer(stream, self._wrapper, {"value": value})
+        return stream.getvalue()
+
+    @property
+    def _is_raw(self) -> bool:
+        """Whether the schema is `bytes`, for which Confluent's serializers write no length."""
+        return bool(self._root == {"type": "bytes"})
+
+    def _resolve(self, schema: Any) -> Any:
+        """Return a union as a list, and any other type as its definition."""
+        return self._named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
+
+    def _convert(self, value: Any, schema: Any, path: str, *, is_default: bool) -> Any:
+        """Return JSON as the value that fastavro writes. `is_default` marks a default, whose bytes are Latin-1."""
+        schema = self._resolve(schema)
+        if isinstance(schema, list):
+            return self._convert_union(value, schema, path, is_default=is_default)
+        kind = schema["type"]
+        if kind in ("record", "error") and isinstance(value, dict):
+            return self._convert_record(value, schema, path, is_default=is_default)
+        if kind == "array" and isinstance(value, list):
+            return [
+                self._convert(item, schema["items"], f"{path}.{index}", is_default=is_default)
+                for index, item in enumerate(value)
+            ]
+        if kind == "map" and isinstance(value, dict):
+            return {
+                name: self._convert(item, schema["values"], f"{path}.{name}", is_default=is_default)
+                for name, item in value.items()
+            }
+        try:
+            return _scalar(value, schema, is_default=is_default)
+        except (ValueError, ArithmeticError):
+            raise _mismatch(path, f"expected {_describe(schema)}, not {_excerpt(value)}") from None
+
+    def _convert_record(self, value: dict[str, Any], schema: Any, path: str, *, is_default: bool) -> Any:
+        fields = {field["name"]: field for field in schema["fields"]}
+        for name in value.keys() - fields.keys():
+            raise _mismatch(path, f"{schema['name']} has no field {name!r}; it has {', '.join(fields)}")
+        record = {}
+        for name, field in fields.items():
+            if name not in value and "default" not in field:
+                raise _mismatch(path, f"the field {name!r} is missing, and has no default")
+            given = value[name] if name in value else exact_json.loads(json.dumps(field["default"]).encode())
+            record[name] = self._convert(
+                given, field["type"], f"{path}.{name}", is_default=is_default or name not in value
+            )
+        return record
+
+    def _convert_union(self, value: Any, union: list[Any], path: str, *, is_default: bool) -> tuple[str, Any]:
+        branches = {branch.get("name", branch["type"]): branch for branch in map(self._resolve, union)}
+        attempts = [(name, value) for name in branches if (name == "null") == (value is None)]
+        if not is_default:
+            attempts.sort(key=lambda attempt: _LAST_BRANCHES.get(branches[attempt[0]]["type"], 0))
+        if isinstance(value, dict) and len(value) == 1 and value.keys() <= branches.keys():
+            # A map may have a key such as "string", but hardly one that is the name of a type in the same union.
+            (wrapped,) = value.items()
+            attempts.insert(0 if "name" in branches[wrapped[0]] else len(attempts), wrapped)
+        errors = []
+        for name, given in attempts:
+            try:
+                return name, self._convert(given, branches[name], path, is_default=is_default)
+            except SchemaError as error:
+                errors.append(error)
+        if len(errors) == 1 or (errors and attempts[0][1] is not value):
+            raise errors[0]
+        raise _mismatch(path, f"expected {' or '.join(branches)}, not {_excerpt(value)}")
+
+
+def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:
+    """Convert a value of a type without children. Raises ValueError or ArithmeticError."""
+    kind, logical = schema["type"], schema.get("logicalType")
+    digits = value.text if isinstance(value, Number) else None
+    if (kind == "null" and value is None) or (kind == "boolean" and isinstance(value, bool)):
+        return value
+    if isinstance(value, str) and (kind == "string" or (kind == "enum" and value in schema["symbols"])):
+        if logical == "uuid":
+            UUID(value)
+        return value
+    if kind in _BITS and digits and -(1 << _BITS[kind] - 1) <= int(digits) < 1 << _BITS[kind] - 1:
+        return int(digits)
+    if kind in _BITS and logical in _TIMES and isinstance(value, str) and not value.isdigit():
+        moment = _TIMES[logical](value)
+        is_exact = not (logical.endswith("millis") and getattr(moment, "microsecond", 0) % 1000)
+        if is_exact and (getattr(moment, "tzinfo", None) is not None) == logical.startswith("timestamp"):
+            return moment
+    if kind in ("float", "double") and (value in _NOT_FINITE or (digits and math.isfinite(float(digits)))):
+        struct.pack("<f" if kind == "float" else "<d", float(digits or value))  # checks the range
+        return float(digits or value)
+    if kind in ("bytes", "fixed") and logical == "decimal" and not is_default:
+        return _decimal(digits or value, schema)
+    if kind in ("bytes", "fixed") and isinstance(value, str):
+        data = value.encode("latin-1") if is_default else base64.b64decode(value, validate=True)
+        if len(data) == schema.get("size", len(data)):
+            return data
+    raise ValueError(kind)
+
+
+def _decimal(digits: Any, schema: Any) -> bytes:
+    """Return the unscaled value as Avro stores it. Raises ValueError instead of rounding."""
+    if not isinstance(digits, str) or not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?", digits):
+        raise ValueError(digits)
+    numerator, denominator = Decimal(digits).as_integer_ratio()
+    unscaled, remainder = divmod(numerator * 10 ** schema.get("scale", 0), denominator)
+    if remainder or abs(unscaled) >= 10 ** schema["precision"]:
+        raise ValueError(digits)
+    size = (unscaled + (unscaled < 0)).bit_length() // 8 + 1
+    return int(unscaled).to_bytes(schema.get("size", size), signed=True)
+
+
+def _describe(schema: Any) -> str:
+    kind, logical = schema["type"], schema.get("logicalType", "")
+    if kind == "enum":
+        return f"one of {', '.join(schema['symbols'])}"
+    if logical == "decimal":
+        return f"a decimal with precision {schema.get('precision')} and scale {schema.get('scale', 0)}"
+    if logical in _TIMES:
+        return (
+            f"{logical} as a number or in ISO 8601{' with a zone' if logical.startswith('timestamp') else ''}"
+        )
+    if kind in ("bytes", "fixed"):
+        return f"{schema.get('size', '')} bytes in Base64".strip()
+    return str(schema.get("name") or logical or kind)
+
+
+def _excerpt(value: Any) -> str:
+    return exact_json.dumps(value).decode()[:60]
+
+
+def _mismatch(path: str, text: str) -> SchemaError:
+    return SchemaError(f"{path[1:]}: {text}" if path else text)
+
+
+def _to_json(value: Any) -> Any:
+    """Return a value that fastavro has read in the types that `exact_json` writes."""
+    match value:
+        case dict():
+            return {name: _to_json(item) for name, item in value.items()}
+        case list():
+            return [_to_json(item) for item in value]
+        case tuple():
+            return {value[0]: _to_json(value[1])}
+        case bytes():
+            return base64.b64encode(value).decode()
+        case Decimal():
+            return Number(format(value, "f"))
+        case float() if not math.isfinite(value):
+            return json.dumps(value)
+        case date() | time():
+            return value.isoformat().replace("+00:00", "Z")
+        case UUID():
+            return str(value)
+    return value

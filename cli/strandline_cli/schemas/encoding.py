@@ -1,0 +1,155 @@
+"""Encodes the keys and values of `produce` with schemas that are already registered."""
+
+from __future__ import annotations
+
+import codecs
+import functools
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from strandline_cli.client import exact_json
+from strandline_cli.output import printable, warn
+from strandline_cli.schemas import key_types
+from strandline_cli.schemas.model import PROTOBUF, Schema, SchemaError
+from strandline_cli.schemas.options import Command, key_type_option, registry_options
+
+if TYPE_CHECKING:
+    from strandline_cli.schemas.codec import Codec
+
+
+class Subject(NamedTuple):
+    """A version of a subject. `message` selects a Protobuf message other than the first."""
+
+    codec: Codec
+    name: str
+    schema: Schema
+    message: str = ""
+
+    def encode(self, text: bytes, decoded_as: Any = None) -> bytes:
+        """Encode JSON. `decoded_as` is the schema that `consume --json` printed with it. Raises SchemaError."""
+        original = decoded_as.get("name") if isinstance(decoded_as, dict) else None
+        message = self.message or (original if isinstance(original, str) else "")
+        try:
+            return self.codec.encode(self.schema, text, message)
+        except SchemaError as error:
+            raise SchemaError(
+                f"does not fit subject {self.name} (schema {self.schema.id}): {error}"
+            ) from None
+
+
+class Encoder(NamedTuple):
+    """The encodings that the user chose. The methods raise SchemaError, whose message continues "line 7 ..."."""
+
+    value_subject: Subject | None = None
+    key_subject: Subject | None = None
+    key_type: str | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether any encoding was chosen."""
+        return any(self)
+
+    def value(self, text: bytes | None) -> bytes | None:
+        """Encode a value, which is JSON if it has a subject."""
+        if text is None or self.value_subject is None:
+            return text
+        text = text.removeprefix(codecs.BOM_UTF8)
+        try:
+            exact_json.loads(text)
+        except ValueError as error:
+            raise SchemaError(
+                f"is not JSON ({error}); write one value per line, as `jq -c .` prints it, or use --whole-file"
+            ) from None
+        return self.value_subject.encode(text)
+
+    def key(self, text: bytes | None) -> bytes | None:
+        """Encode a key as it was typed. For a subject, text is a string unless it fits the schema as JSON."""
+        if text is None or (self.key_subject is None and self.key_type is None):
+            return text
+        try:
+            if self.key_subject is None:
+                return key_types.to_bytes(text.decode(), self.key_type)
+            as_string = exact_json.dumps(text.decode())
+        except ValueError as error:
+            raise SchemaError(f"has an invalid key: {error}") from None
+        try:
+            return self.key_subject.encode(text)
+        except SchemaError:
+            if text.lstrip().startswith((b"{", b"[")):
+                raise
+        return self.key_subject.encode(as_string)
+
+    def field(self, name: str, value: Any, text: bytes, decoded_as: Any) -> bytes | None:
+        """Encode the field `key` or `value` of a `--json` line. `text` is what it would be without an encoding."""
+        if subject := self.key_subject if name == "key" else self.value_subject:
+            return subject.encode(exact_json.dumps(value), decoded_as)
+        if decoded_as is not None and (name == "value" or self.key_type in (None, key_types.TEXT)):
+            option = "--key-subject or --key-type" if name == "key" else "--schema-registry and --subject"
+            raise SchemaError(f"has a decoded {name}; encode it with {option}")
+        return self.key(text) if name == "key" else text
+
+
+def encoder_options(command: Command) -> Command:
+    """Add the options that select encodings, and pass `encoder`. The command must have the parameter `topic`."""
+
+    @functools.wraps(command)
+    def run(
+        *,
+        codec: Codec | None,
+        subject: str | None,
+        schema_version: int | None,
+        message: str | None,
+        key_subject: str | None,
+        key_type: str | None,
+        **options: Any,
+    ) -> Any:
+        if key_subject is not None and key_type is not None:
+            raise click.UsageError("--key-subject and --key-type cannot be combined; remove one of them")
+        if codec is None:
+            if (subject, schema_version, message, key_subject) != (None,) * 4:
+                raise click.UsageError(
+                    "--subject, --schema-version, --message and --key-subject need --schema-registry URL"
+                )
+            return command(encoder=Encoder(key_type=key_type), **options)
+        name = f"{options['topic']}-value" if subject is None else subject
+        values = _open_subject(codec, name, schema_version, message or "")
+        keys = None if key_subject is None else _open_subject(codec, key_subject, None, "")
+        return command(encoder=Encoder(values, keys, key_type), **options)
+
+    decorated: Command = run
+    for option in (
+        key_type_option,
+        click.option(
+            "--key-subject", metavar="NAME", help="Also encode keys, with this subject's latest schema."
+        ),
+        click.option(
+            "--message", metavar="NAME", help="Protobuf message of the values.  [default: the first]"
+        ),
+        click.option(
+            "--schema-version", type=click.IntRange(1), help="Version of --subject.  [default: the latest]"
+        ),
+        click.option("--subject", metavar="NAME", help="Subject of the values.  [default: TOPIC-value]"),
+        registry_options("Encode JSON values with a schema of this registry. No schema is registered."),
+    ):
+        decorated = option(decorated)
+    return decorated
+
+
+def _open_subject(codec: Codec, name: str, version: int | None, message: str) -> Subject:
+    """Fetch and compile a subject's schema. Raises ClickException."""
+    try:
+        schema, rules = codec.registry.by_subject(name, version)
+        codec.prepare(schema)
+    except SchemaError as error:
+        raise click.ClickException(f"{error}; produce only uses schemas that are registered") from None
+    if message and schema.type != PROTOBUF:
+        raise click.UsageError(f"--message applies only to Protobuf, but subject {name} is {schema.type}")
+    if any(rule.startswith("ENCRYPT") for rule in rules):
+        raise click.ClickException(
+            f"subject {name} has a rule that encrypts data, and produce runs no rules, so it would write that data in "
+            "the clear; use a producer with Confluent's serializers"
+        )
+    if rules:
+        warn(printable(f"the rules of subject {name} are not run: {', '.join(sorted(rules))}"))
+    return Subject(codec, name, schema, message)

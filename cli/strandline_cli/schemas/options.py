@@ -1,0 +1,149 @@
+"""The options that turn decoding on. They have no environment variables, and no properties file can set them."""
+
+from __future__ import annotations
+
+import base64
+import functools
+import re
+import ssl
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import click
+
+from strandline_cli.client import settings as client_settings
+from strandline_cli.output import warn
+from strandline_cli.schemas.codec import Codec
+from strandline_cli.schemas.key_types import KEY_TYPES
+from strandline_cli.schemas.model import SchemaError
+from strandline_cli.schemas.registry import Registry
+
+Command = Callable[..., Any]
+_PREFIX: Final = "schema.registry."
+_USER_INFO: Final = "basic.auth.user.info"
+_TLS_FILES: Final = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
+_LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
+
+key_type_option = click.option(
+    "--key-type",
+    type=click.Choice(KEY_TYPES, case_sensitive=False),
+    help="Type of keys that have no schema: text, a big-endian int (4 bytes) or long (8), or a uuid (16).",
+)
+
+
+def registry_options(purpose: str) -> Callable[[Command], Command]:
+    """Add the options that select a schema registry, and pass `codec`, which is None without them."""
+
+    def add(command: Command) -> Command:
+        @functools.wraps(command)
+        def run(
+            *, schema_registry: str | None, schema_registry_properties: Path | None, **options: Any
+        ) -> Any:
+            if schema_registry is None:
+                if schema_registry_properties is not None:
+                    raise click.UsageError("--schema-registry-properties needs --schema-registry URL")
+                return command(codec=None, **options)
+            with Codec(open_registry(schema_registry, schema_registry_properties)) as codec:
+                return command(codec=codec, **options)
+
+        run = click.option(
+            "--schema-registry-properties",
+            type=click.Path(path_type=Path),
+            metavar="FILE",
+            help=f"Properties file with the registry's {_USER_INFO} and ssl.* settings.",
+        )(run)
+        return click.option("--schema-registry", metavar="URL", help=purpose)(run)
+
+    return add
+
+
+def open_registry(text: str, properties: Path | None) -> Registry:
+    """Return a registry that responds and accepts the credentials. Raises ClickException."""
+    url = _parse_url(text.strip())
+    try:
+        values = _read_settings(properties) if properties is not None else {}
+        authorization = _authorization(values)
+        tls = _tls_context(values) if url.startswith("https:") else None
+    except ValueError as error:
+        raise click.ClickException(f"{properties}: {error}") from None
+    if authorization and tls is None and not _LOOPBACK.fullmatch(urlsplit(url).hostname or ""):
+        warn(f"the password for {url} is sent without encryption; use https")
+    registry = Registry(url, authorization, tls)
+    try:
+        registry.check()
+    except SchemaError as error:
+        raise click.ClickException(str(error)) from None
+    return registry
+
+
+def _parse_url(text: str) -> str:
+    if "@" in text:
+        raise click.UsageError(
+            "--schema-registry must not contain a password, because other users can see a command's arguments; write "
+            f"{_USER_INFO}=USER:PASSWORD in a file, and name it with --schema-registry-properties"
+        )
+    try:
+        url = urlsplit(text if "://" in text else f"http://{text}")
+        if (
+            url.scheme in ("http", "https")
+            and url.hostname
+            and url.port != 0
+            and not re.search(r"[\s,?#]", text)
+        ):
+            url.hostname.encode("idna")
+            return f"{url.scheme}://{url.netloc}{url.path.rstrip('/')}"
+    except ValueError:
+        pass
+    raise click.UsageError("--schema-registry expects one URL, such as http://localhost:8081")
+
+
+def _read_settings(path: Path) -> dict[str, str]:
+    """Return the registry's settings without their prefix. Raises ValueError."""
+    stored = client_settings.read_properties(path)
+    # In an application's file, the TLS settings without the prefix are those for the brokers.
+    is_shared = "bootstrap.servers" in stored or "security.protocol" in stored
+    values = {name: value for name, value in stored.items() if not (is_shared and name.startswith("ssl."))}
+    values |= {
+        name.removeprefix(_PREFIX): value for name, value in stored.items() if name.startswith(_PREFIX)
+    }
+    client_settings.translate_stores(values)
+    if not any(values.get(name) for name in (_USER_INFO, *_TLS_FILES, "ssl.ca.pem", "ssl.certificate.pem")):
+        raise ValueError(f"has no setting for the registry; expected {_USER_INFO} or {', '.join(_TLS_FILES)}")
+    return values
+
+
+def _authorization(values: dict[str, str]) -> str | None:
+    if not (user_info := values.get(_USER_INFO)):
+        return None
+    if ":" not in user_info:
+        raise ValueError(f"{_USER_INFO} must be USER:PASSWORD")
+    return f"Basic {base64.b64encode(user_info.encode()).decode()}"
+
+
+def _tls_context(values: dict[str, str]) -> ssl.SSLContext:
+    """Return a context that verifies the registry's certificate and host name. Raises ValueError."""
+    authority, certificate, key = (values.get(name) or None for name in _TLS_FILES)
+    try:
+        context = ssl.create_default_context(cafile=authority, cadata=values.get("ssl.ca.pem") or None)
+    except OSError as error:
+        raise ValueError(f"ssl.ca.location: {error.strerror}; name a PEM file with certificates") from None
+    # Without a password, OpenSSL would prompt for one.
+    password = values.get("ssl.key.password", "")
+    try:
+        if certificate:
+            context.load_cert_chain(certificate, key, password)
+        elif "ssl.certificate.pem" in values:
+            # Python loads a key only from a file. Only the user can read this one.
+            with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
+                file.write(f"{values['ssl.certificate.pem']}\n{values.get('ssl.key.pem', '')}")
+                file.flush()
+                context.load_cert_chain(file.name, password=password)
+    except OSError as error:
+        raise ValueError(
+            f"the client certificate cannot be loaded ({error.strerror}); check ssl.certificate.location, "
+            "ssl.key.location and ssl.key.password"
+        ) from None
+    return context

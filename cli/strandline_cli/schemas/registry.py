@@ -1,0 +1,168 @@
+"""Reads schemas from a registry with Confluent's REST API. It sends only GET requests, and only to the user's URL."""
+
+from __future__ import annotations
+
+import ssl
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+from strandline_cli.schemas.model import AVRO, Schema, SchemaError
+
+MAX_SCHEMA_BYTES: Final = 4 << 20
+"""The limit for a response, and for a schema together with its references."""
+MAX_REFERENCES: Final = 100
+TIMEOUT_S: Final = 15.0
+"""The timeout for a schema together with its references."""
+_CREDENTIALS: Final = "check basic.auth.user.info in the file of --schema-registry-properties"
+
+
+class UnavailableError(SchemaError):
+    """The registry cannot be used now, whichever schema is requested."""
+
+
+class Registry:
+    """A schema registry. All methods block, and raise SchemaError."""
+
+    def __init__(self, url: str, authorization: str | None = None, tls: ssl.SSLContext | None = None) -> None:
+        self.url = url
+        self._tls = tls
+        self._headers = {
+            "Accept": "application/vnd.schemaregistry.v1+json, application/json",
+            "Accept-Encoding": "identity",
+            **({"Authorization": authorization} if authorization else {}),
+        }
+
+    def check(self) -> None:
+        """Raise UnavailableError if the address, the certificate or the password is wrong."""
+        try:
+            self._get("/schemas/ids/1", "schema 1", time.monotonic() + TIMEOUT_S)
+        except UnavailableError:
+            raise
+        except SchemaError:
+            pass  # The schema need not exist, and the user need not have access to it.
+
+    def by_id(self, schema_id: int) -> Schema:
+        """Return the schema that a record names."""
+        deadline = time.monotonic() + TIMEOUT_S
+        found = self._get(f"/schemas/ids/{schema_id}", f"schema {schema_id}", deadline)
+        return self._with_references(schema_id, found, deadline)
+
+    def by_subject(self, subject: str, version: int | None) -> tuple[Schema, set[str]]:
+        """Return a version of a subject, or else its latest one, and the types of its enabled rules for writing."""
+        deadline = time.monotonic() + TIMEOUT_S
+        found = self._version(subject, version, deadline)
+        try:
+            rules = {
+                str(rule.get("type"))
+                for kind in ("domainRules", "encodingRules")
+                for rule in (found.get("ruleSet") or {}).get(kind) or ()
+                if not rule.get("disabled")
+            }
+        except (AttributeError, TypeError):
+            raise SchemaError(f"the registry returned invalid rules for subject {subject}") from None
+        if type(found.get("id")) is not int or not 0 < found["id"] < 1 << 31:
+            raise SchemaError(f"the registry returned no schema id for subject {subject}")
+        return self._with_references(found["id"], found, deadline), rules
+
+    def _version(self, subject: str, version: int | None, deadline: float, query: str = "") -> dict[str, Any]:
+        if not subject.strip("."):
+            raise SchemaError(f"{subject!r} is not the name of a subject")
+        path = f"/subjects/{quote(subject, safe='', errors='replace')}/versions/{version or 'latest'}{query}"
+        what = f"version {version} of subject {subject}" if version else f"subject {subject}"
+        return self._get(path, what, deadline)
+
+    def _with_references(self, schema_id: int, root: Mapping[str, Any], deadline: float) -> Schema:
+        texts: dict[str, str] = {}
+        seen: set[str] = set()
+        size = len(root["schema"])
+
+        def visit(schema: Mapping[str, Any]) -> None:
+            nonlocal size
+            for name, subject, version in _references(schema_id, schema):
+                if name in seen:
+                    continue
+                seen.add(name)
+                if len(seen) > MAX_REFERENCES:
+                    raise SchemaError(f"schema {schema_id} has more than {MAX_REFERENCES} references")
+                # Old records still need a version that was soft-deleted.
+                found = self._version(subject, version if version > 0 else None, deadline, "?deleted=true")
+                size += len(found["schema"])
+                if size > MAX_SCHEMA_BYTES:
+                    raise SchemaError(f"schema {schema_id} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
+                visit(found)
+                texts[name] = found["schema"]
+
+        visit(root)
+        return Schema(schema_id, str(root.get("schemaType") or AVRO), root["schema"], tuple(texts.items()))
+
+    def _get(self, path: str, what: str, deadline: float) -> dict[str, Any]:
+        """Return a response that has the text of a schema."""
+        import asyncio
+
+        import orjson
+
+        status, body = asyncio.run(self._request(path, max(deadline - time.monotonic(), 0.001)))
+        if status == 401:
+            raise UnavailableError(f"{self.url} requires a valid user name and password; {_CREDENTIALS}")
+        if 300 <= status < 400:
+            raise UnavailableError(
+                f"{self.url} responds with a redirect, which is not followed; give the registry's final URL"
+            )
+        if status == 403:
+            raise SchemaError(f"the registry denies access to {what}; {_CREDENTIALS}")
+        if status == 404:
+            raise SchemaError(f"the registry has no {what}")
+        if status != 200:
+            raise SchemaError(f"the registry responded with status {status} for {what}")
+        if len(body) > MAX_SCHEMA_BYTES:
+            raise SchemaError(f"{what} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
+        try:
+            found = orjson.loads(body)
+        except ValueError:
+            found = None
+        if not isinstance(found, dict) or not isinstance(found.get("schema"), str):
+            raise UnavailableError(f"{self.url} does not respond like a schema registry; check the URL")
+        return found
+
+    async def _request(self, path: str, timeout_s: float) -> tuple[int, bytearray]:
+        import asyncio
+
+        import aiohttp
+        from yarl import URL
+
+        url, body = URL(str(URL(self.url)).rstrip("/") + path, encoded=True), bytearray()
+        try:
+            async with (
+                asyncio.timeout(timeout_s),
+                aiohttp.ClientSession(headers=self._headers, auto_decompress=False) as session,
+                session.get(url, allow_redirects=False, ssl=self._tls or True) as response,
+            ):
+                while len(body) <= MAX_SCHEMA_BYTES and (piece := await response.content.readany()):
+                    body += piece
+                return response.status, body
+        except aiohttp.ClientConnectorCertificateError as error:
+            reason = getattr(error.certificate_error, "verify_message", error.certificate_error)
+            raise UnavailableError(
+                f"the certificate of {self.url} is not trusted ({reason}); set ssl.ca.location in the file of "
+                "--schema-registry-properties"
+            ) from None
+        except TimeoutError:
+            raise UnavailableError(f"no response from {self.url} within {TIMEOUT_S:.0f} s") from None
+        except (aiohttp.ClientError, OSError) as error:
+            # The text of some errors includes the request's headers, and so the password.
+            reason = getattr(error, "strerror", None) or type(error).__name__
+            raise UnavailableError(
+                f"no response from {self.url} ({reason}); check the URL, and whether it needs https or a client certificate"
+            ) from None
+
+
+def _references(schema_id: int, schema: Mapping[str, Any]) -> list[tuple[str, str, int]]:
+    try:
+        return [
+            (str(reference["name"]), str(reference["subject"]), int(reference["version"]))
+            for reference in schema.get("references") or ()
+        ]
+    except (KeyError, TypeError, ValueError):
+        raise SchemaError(f"the registry returned invalid references for schema {schema_id}") from None

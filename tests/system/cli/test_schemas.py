@@ -1,0 +1,193 @@
+"""`consume` and `produce` with a schema registry, against Confluent's serializers and against hostile input."""
+
+from __future__ import annotations
+
+import base64
+import json
+import ssl
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from confluent_kafka import Producer
+from tests.harness.commands import invoke, strandline
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.net.certificates import Authority
+from tests.harness.schema_records import FORMATS, ORDERS, Orders
+from tests.harness.schema_registry import FakeRegistry, framed, reference
+
+from strandline_cli.client.connection import Target
+from strandline_cli.console import skipping
+from strandline_cli.schemas import codec
+from strandline_cli.schemas.options import open_registry
+from strandline_cli.schemas.records import Decoder
+from strandline_cli.schemas.registry import Registry
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
+    with DevCluster(tmp_path_factory.mktemp("schemas") / "data") as cluster, FakeRegistry() as registry:
+        orders = Orders(registry)
+        orders.write(cluster.bootstrap)
+        server = ("--server", cluster.bootstrap)
+        decode = (*server, "--schema-registry", registry.url)
+        yield SimpleNamespace(cluster=cluster, registry=registry, orders=orders, server=server, decode=decode)
+
+
+def lines(output: str) -> list[dict]:
+    return [json.loads(line) for line in output.splitlines()]
+
+
+def stored(shop, topic: str, name: str = "value") -> list[bytes]:
+    found = lines(strandline("consume", topic, "--json", *shop.server))
+    return [
+        record[name].encode() if name in record else base64.b64decode(record[f"{name}Base64"])
+        for record in found
+    ]
+
+
+@pytest.mark.parametrize("kind", FORMATS)
+def test_confluents_records_are_decoded_and_its_deserializers_read_what_produce_wrote(shop, kind):
+    shop.registry.requests.clear()
+    output = strandline("consume", f"{kind}-orders", "--json", "--key-type", "long", *shop.decode)
+    found = lines(output)
+    assert [{**record["value"], "id": int(record["value"]["id"])} for record in found] == ORDERS
+    assert [record["key"] for record in found] == [0, 1, 2, 3]
+    assert len({record["valueSchema"]["id"] for record in found}) == 2
+    options = ("--json", "--key-type", "long", "--subject", f"{kind}-orders-value", *shop.decode)
+    strandline("produce", f"{kind}-copy", "--partition", 0, *options, stdin=output)
+    assert {method for method, _ in shop.registry.requests} == {"GET"}, "nothing is registered"
+    copied = [shop.orders.deserialize(kind, data) for data in stored(shop, f"{kind}-copy")]
+    assert [{name: value for name, value in order.items() if value is not None} for order in copied] == ORDERS
+    assert stored(shop, f"{kind}-copy", "key") == [number.to_bytes(8) for number in range(4)]
+
+
+def test_only_the_option_turns_decoding_on(shop, tmp_path):
+    (tmp_path / "client.properties").write_text(f"schema.registry.url={shop.registry.url}\n")
+    shop.registry.requests.clear()
+    options = ("--properties", tmp_path / "client.properties", *shop.server)
+    found = lines(strandline("consume", "avro-orders", "--json", *options))
+    assert list(found[0]) == ["topic", "partition", "offset", "timestamp", "key", "valueBase64", "headers"]
+    assert strandline("consume", "avro-orders", "--key", 1, *options) == ""
+    assert (
+        len(lines(strandline("consume", "avro-orders", "--json", "--key", 1, "--key-type", "long", *options)))
+        == 1
+    )
+    assert shop.registry.requests == []
+    result = invoke(
+        "produce", "plain", "--json", *shop.server, stdin='{"value": {}, "valueSchema": {"id": 1}}'
+    )
+    assert "unknown field 'valueSchema'" in result.stderr
+
+
+def test_lines_are_encoded_until_one_does_not_fit_and_bad_records_are_shown_with_the_reason(shop):
+    shop.registry.register("events-key", '"string"')
+    count_id = shop.registry.register("events-value", {"type": "array", "items": "int"})
+    options = ("--key-subject", "events-key", "--key-separator", ":", "--partition", 0, *shop.decode)
+    result = invoke("produce", "events", *options, stdin='\ufeffa:[1]\r\n42:[2]\r\nc:[3, "x"]\r\n')
+    assert result.exit_code == 1
+    assert "line 3 does not fit subject events-value" in result.stderr
+    assert '1: expected int, not "x" (2 records written' in result.stderr
+    producer = Producer({"bootstrap.servers": shop.cluster.bootstrap, "enable.idempotence": True})
+    for value in (framed(count_id, b"\x02"), framed(999, b"\xff"), b"plain", None):
+        producer.produce("events", value, partition=0)
+    assert producer.flush(60) == 0
+    assert strandline("consume", "events", "--key", "42", "--show", "key", *shop.decode) == "42\t[2]\n"
+    result = invoke("consume", "events", *shop.decode)
+    assert result.stdout_bytes.splitlines()[1:5] == [
+        b"[2]",
+        framed(count_id, b"\x02"),
+        framed(999, b"\xff"),
+        b"plain",
+    ]
+    for reason in ("is truncated", "the registry has no schema 999", "does not begin with a schema id"):
+        assert reason in result.stderr
+
+
+def test_produce_needs_a_registered_subject_and_never_skips_encryption(shop):
+    shop.registry.register("cards-value", '"string"', ruleSet={"domainRules": [{"type": "ENCRYPT"}]})
+    for topic, message in (("unknown", "has no subject unknown-value"), ("cards", "a rule that encrypts")):
+        result = invoke("produce", topic, *shop.decode, stdin='"4111"')
+        assert (result.exit_code, message in result.stderr) == (1, True)
+    assert "cards" not in strandline("topics", "-o", "name", *shop.server)
+
+
+def test_hostile_schemas_and_records_hit_a_limit_and_the_next_record_is_decoded(monkeypatch):
+    with FakeRegistry() as registry, codec.Codec(Registry(registry.url)) as shared:
+        nulls = registry.register("nulls", {"type": "array", "items": "null"})
+        chain = registry.register(
+            "chain", {"type": "record", "name": "A", "fields": [{"name": "a", "type": ["null", "A"]}]}
+        )
+        cycle = registry.register("cycle", '"B"', references=[reference("B", "cycle")])
+        registry.register("pattern", {"pattern": "^(a+)+$"}, "JSON")
+        decoder = Decoder(shared, max_overruns=1)
+        assert "nested too deeply" in decoder.value(framed(chain, b"\x02" * 2_000 + b"\0")).error
+        assert f"schema {cycle} cannot be used" in decoder.value(framed(cycle, b"")).error
+        assert "larger than 8 MiB" in decoder.value(framed(nulls, bytes(8 << 20))).error
+        with monkeypatch.context() as patch:
+            patch.setattr(codec, "RECORD_CPU_S", 0.05)
+            bomb = framed(nulls, b"\xfe" + b"\xff" * 8 + b"\x01\0")
+            assert "more than 0.05 s of CPU time" in decoder.value(bomb).error
+            assert "other records with schema" in decoder.value(bomb).error
+            with pytest.raises(codec.LimitError):
+                shared.encode(shared.registry.by_subject("pattern", None)[0], b'"%sb"' % (b"a" * 64))
+        assert shared.decode(framed(nulls, b"\x04\0")).json == b"[null,null]"
+        registry.requests.clear()
+        assert {decoder.value(framed(77, b"")).error for _ in range(3)} == {"the registry has no schema 77"}
+        assert len(registry.requests) == 1
+
+
+def test_the_password_comes_from_a_file_and_goes_only_to_a_trusted_registry(tmp_path):
+    authority = Authority(tmp_path)
+    authority.issue("tls", "registry")
+    certificate, key = tmp_path / "tls.crt", tmp_path / "tls.key"
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(certificate, key)
+    file, trust = tmp_path / "registry.properties", f"schema.registry.ssl.ca.location = {authority.ca_path}\n"
+    header = f"Basic {base64.b64encode(b'ada:s3cret').decode()}"
+
+    def failure(url: str, text: str) -> str:
+        file.write_text(text)
+        result = invoke("consume", "orders", "--schema-registry", url, "--schema-registry-properties", file)
+        assert result.exit_code != 0
+        assert "s3cret" not in result.output
+        return result.stderr
+
+    with FakeRegistry(authorization=header, tls=tls) as registry, FakeRegistry() as elsewhere:
+        registry.register("text", '"string"')
+        assert "is not trusted" in failure(registry.url, "basic.auth.user.info=ada:s3cret")
+        assert registry.requests == []
+        assert "valid user name and password" in failure(
+            registry.url, f"{trust}basic.auth.user.info=ada:s3cret2"
+        )
+        assert "must be USER:PASSWORD" in failure(registry.url, "basic.auth.user.info=s3cret")
+        assert "must not contain a password" in failure(registry.url.replace("//", "//ada:s3cret@"), trust)
+        file.write_text(f"{trust}basic.auth.user.info=ada:s3cret")
+        assert open_registry(registry.url, file).by_id(1).text == '"string"'
+        tls.load_verify_locations(authority.ca_path)
+        tls.verify_mode = ssl.CERT_REQUIRED
+        assert "client certificate" in failure(registry.url, file.read_text())
+        file.write_text(f"{file.read_text()}\nssl.certificate.location={certificate}\nssl.key.location={key}")
+        assert open_registry(registry.url, file).by_id(1).text == '"string"'
+        registry.redirect = elsewhere.url
+        assert "redirect, which is not followed" in failure(registry.url, file.read_text())
+        assert elsewhere.requests == []
+
+
+def test_the_skip_command_survives_a_shell_and_has_no_secret(shop, tmp_path):
+    assignments = ["security.protocol=PLAINTEXT", "sasl.oauthbearer.config=s3cret"]
+    options = skipping.cluster_options_of(Target(shop.cluster.bootstrap, Path(), {}), None, assignments)
+    assert options.omitted == ["--property sasl.oauthbearer.config"]
+    names = ["-a b'; touch x #$(touch x)", "group/\\'\n\x1b[201~\u202e`touch x`"]
+    for name in names:
+        command = skipping.command(name, "avro-orders", 0, 1, options)
+        assert command.isprintable()
+        assert "s3cret" not in command
+        script = f'strandline() {{ printf "%s\\0" "$@"; }}; {command}'
+        words = subprocess.run(["bash", "-c", script], capture_output=True, check=True, cwd=tmp_path).stdout
+        strandline(*words.decode().split("\0")[:-1])
+    assert not list(tmp_path.iterdir())
+    listed = json.loads(strandline("groups", "-o", "json", *shop.server))
+    assert sorted(group["group"] for group in listed["items"]) == sorted(names)

@@ -1,0 +1,58 @@
+"""The console's filters on text and on fields."""
+
+from __future__ import annotations
+
+import pytest
+
+from strandline_cli.console import filters
+
+VALUE = rb"""{"id": 9007199254740993, "sku": "9007199254740993", "zip": "007", "total": 19.90, "paid": true, "note": null,
+    "customer": {"name": "Zo\u00eb and \"Ada\" \ud83d\ude00", "a.b": 1}, "lines": [{"n": 1}, {"n": 5}], "url": "a\/b",
+    "at": "2026-12-24T18:00:00Z", "city": "New York"}"""
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("id = 9007199254740993", True),
+        ("id = 9007199254740992", False),
+        ("sku>9007199254740992", True),
+        ("zip = 7", False),
+        ("zip = 007", True),
+        ("total == 19.9 AND paid = true and note = null", True),
+        ("total > 100", False),
+        ("total != 19.9", False),
+        ("missing != 1", False),
+        ("note > 0", False),
+        ('customer.name ~ "ZOË and"', True),
+        ('$.customer."a.b" <= 1', True),
+        ("lines.n = 5", True),
+        ("lines.0.n = 5", False),
+        ("lines[1].n = 5", True),
+        ("at >= 2026-12-24 and at < 2026-12-25", True),
+        ("city = New York and city = 'New York' ", True),
+        ("@key.region = eu", True),
+        ("@key.region = us", False),
+    ],
+)
+def test_a_field_filter(text, expected):
+    assert filters.matches(filters.parse(text), b'{"region": "eu"}', VALUE) is expected
+
+
+@pytest.mark.parametrize("value", [None, b"\xff", b"id = 1", b"[" * 100_000], ids=range(4))
+def test_a_value_that_is_not_json_has_no_fields(value):
+    assert not filters.matches(filters.parse("id = 1"), None, value)
+
+
+@pytest.mark.parametrize(
+    "text", ["id", "id =", "= 1", "a = 1 or b = 2", 'a = "open', r'a = "\q"', "a = 1 and b", "a=" * 2000]
+)
+def test_an_invalid_field_filter_is_explained(text):
+    with pytest.raises(ValueError, match="field filter"):
+        filters.parse(text)
+
+
+@pytest.mark.parametrize("text", ['zoë and "ada" 😀', "a/b", r"zo\u00eb"])
+def test_text_is_found_through_json_escapes(text):
+    assert filters.contains(VALUE, text.encode())
+    assert not filters.contains(rb'"zo\\u00ec \ud83d"', text.encode())
