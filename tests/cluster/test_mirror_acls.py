@@ -5,7 +5,7 @@ import contextlib
 from dataclasses import replace
 
 from tests.harness.in_process import eventually, run, until
-from tests.harness.mirrors import SHOP, SPEC, pair
+from tests.harness.mirrors import SHOP, SPEC, pair, site
 from tests.harness.trio import patch_spec
 
 from strandline_broker.cluster.model import CLUSTER
@@ -23,13 +23,13 @@ def rule(name, user, permission=Permission.ALLOW):
     return AclRule(ResourceType.TOPIC, name, f"User:{user}", Operation.READ, permission, pattern)
 
 
-async def authorize(site, **fields):
+async def authorize(cluster, **fields):
     authorization = {"type": "simple", "superUsers": ["User:ANONYMOUS"], **fields}
-    await patch_spec(site.made.store, CLUSTER, "test", "authorization", authorization)
-    await until(lambda: site.broker.view.cluster.spec.get("authorization") == authorization)
+    await patch_spec(cluster.made.store, CLUSTER, "test", "authorization", authorization)
+    await until(lambda: cluster.broker.view.cluster.spec.get("authorization") == authorization)
 
 
-async def create(site, *rules):
+async def create(cluster, *rules):
     fields = (
         "resource_type",
         "resource_name",
@@ -41,7 +41,7 @@ async def create(site, *rules):
     )
     creations = [dict(zip(fields, entry, strict=True)) for entry in rules]
     assert not any(
-        row.error_code for row in (await site.ask(ApiKey.CREATE_ACLS, 3, {"creations": creations})).results
+        row.error_code for row in (await cluster.ask(ApiKey.CREATE_ACLS, 3, {"creations": creations})).results
     )
 
 
@@ -81,8 +81,16 @@ def test_acls_are_narrowed_replaced_and_frozen_by_a_promotion(tmp_path):
             await eventually(lambda: asyncio.sleep(0.5, both.copier.mirror.problem("acls")), bool)
             assert await target.retry(describe_acls) == expected, "a failed DescribeAcls changes nothing"
 
+            async with site(tmp_path, "rebuilt", both.network) as rebuilt:
+                await authorize(rebuilt)
+                await both.start(ACLS, rebuilt)
+                await both.until(
+                    lambda status: Reason.TARGET_EXISTS in [entry.reason for entry in status.problems]
+                )
+            assert await target.retry(describe_acls) == expected, "another cluster's rules are not copied"
+
             await authorize(source)
-            both.copier.update(replace(ACLS, promote=SHOP))
+            await both.start(replace(ACLS, promote=SHOP))
             await create(source, rule("shop.", "*", Permission.DENY))
             await both.until(lambda status: status.promoted)
             await both.start(ACLS)

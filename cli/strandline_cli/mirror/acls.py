@@ -83,6 +83,8 @@ class Acls:
             self.count = None
             return None
         theirs = await describe_acls(mirror.source)
+        if problem := self._check_clusters():
+            return problem
         wanted = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, spec)}
         ours = await describe_acls(mirror.target)
         if ours is None and theirs:
@@ -115,6 +117,23 @@ class Acls:
             ours |= missing
         self.count = len(wanted & ours)
         return self._check_frozen(wanted - ours - missing)
+
+    def _check_clusters(self) -> Problem | None:
+        """Return a problem unless the source is the cluster that the topics follow. Raises RequestError."""
+        mirror, source_id = self._mirror, self._mirror.source.id
+        if source_id is None:
+            raise RequestError(Side.SOURCE, "its cluster id is not known yet")
+        if source_id == mirror.target.id:
+            return Problem(Reason.TARGET_EXISTS, "ACLs: the source and the target are the same cluster")
+        # A source that was replaced by an empty cluster would delete the rules of its standby.
+        if any(
+            topic.follows and topic.follows.rpartition("/")[0] != source_id
+            for topic in mirror.topics.values()
+        ):
+            return Problem(
+                Reason.TARGET_EXISTS, "ACLs: not copied while a selected topic follows another cluster"
+            )
+        return None
 
     def _check_frozen(self, missing: Collection[AclRule]) -> Problem | None:
         """Return a problem if clients would lose access, because a promotion was requested before a rule was copied."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
+from strandline_broker.cluster.mirroring import MIRROR_PROMOTED
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror.cluster import Cluster, Key, by_topic
@@ -20,6 +21,8 @@ ADMIN_TIMEOUT_MS: Final = 20_000
 ADMIN_TIMEOUT_S: Final = 30.0
 _FETCH_TIMEOUT_S: Final = 30.0
 _TOPICS_PER_REQUEST: Final = 200
+_OFFSETS_PER_COMMIT: Final = 500
+"""One commit becomes one batch, and a checkpoint has up to 1 KB."""
 _CONCURRENT_REQUESTS: Final = 8
 _TOPIC_RESOURCE: Final = 2
 _SET_ON_TOPIC: Final = 1
@@ -163,6 +166,21 @@ async def describe_settings(
     return found
 
 
+async def is_promoted(cluster: Cluster, key: Key) -> bool:
+    """Return whether a partition's leader knows that its topic is promoted."""
+    resource = {
+        "resource_type": _TOPIC_RESOURCE,
+        "resource_name": key[0],
+        "configuration_keys": [MIRROR_PROMOTED],
+    }
+    response = await cluster.send(
+        ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, cluster.leader(key).broker
+    )
+    for result in response.results:
+        check(cluster.side, result)
+    return any(config.value == "true" for result in response.results for config in result.configs)
+
+
 async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str]) -> None:
     """Set some settings of a topic."""
     configs = [{"name": key, "config_operation": _SET, "value": value} for key, value in settings.items()]
@@ -188,13 +206,15 @@ async def create_topic(
         check(cluster.side, result)
 
 
-async def fetch_offsets(cluster: Cluster, group: str, *, stable: bool = False) -> dict[Key, Committed]:
-    """Return all committed offsets of a group. With `stable`, an open transaction's offsets are an error."""
+async def fetch_offsets(
+    cluster: Cluster, group: str, *, only: Container[Key] | None = None, stable: bool = False
+) -> dict[Key, Committed]:
+    """Return a group's committed offsets. With `stable`, an open transaction's offsets are an error."""
 
     def read(response: Any) -> dict[Key, Committed]:
         if response.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
             return {}
-        rows = rows_of(response.topics)
+        rows = {key: row for key, row in rows_of(response.topics).items() if only is None or key in only}
         for row in (response, *rows.values()):
             check(cluster.side, row)
         return {
@@ -214,9 +234,10 @@ async def commit_offsets(cluster: Cluster, group: str, offsets: Mapping[Key, Com
         for row in rows_of(response.topics).values():
             check(cluster.side, row)
 
-    topics = by_topic(
+    rows = (
         (key, {"committed_offset": offset, "committed_leader_epoch": -1, "committed_metadata": metadata})
         for key, (offset, metadata) in offsets.items()
     )
-    body = {"group_id": group, "generation_id_or_member_epoch": -1, "member_id": "", "topics": topics}
-    await cluster.send_to_coordinator(group, ApiKey.OFFSET_COMMIT, body, read)
+    while topics := by_topic(itertools.islice(rows, _OFFSETS_PER_COMMIT)):
+        body = {"group_id": group, "generation_id_or_member_epoch": -1, "member_id": "", "topics": topics}
+        await cluster.send_to_coordinator(group, ApiKey.OFFSET_COMMIT, body, read)

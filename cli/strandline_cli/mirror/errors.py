@@ -83,6 +83,8 @@ def error_of(side: Side, row: Any) -> RequestError:
     """Return the exception for a response, or a part of one, that has an error code."""
     code = ErrorCode(row.error_code)
     message = (getattr(row, "error_message", None) or "").rstrip(".")
+    if message.startswith("Request Request("):
+        message = ""  # Kafka describes the whole request, and not the missing permission
     return RequestError(side, f"{code.name} ({message})" if message else code.name, code)
 
 

@@ -111,7 +111,7 @@ class Groups:
             ends = {key: partition.copied or 0 for key, partition in partitions.items()}
             theirs = await _share_offsets(mirror.source, name, ends)
         else:
-            theirs = await calls.fetch_offsets(mirror.source, name, stable=final)
+            theirs = await calls.fetch_offsets(mirror.source, name, only=partitions, stable=final)
         theirs = {key: committed for key, committed in theirs.items() if key in partitions}
         if not theirs:
             return

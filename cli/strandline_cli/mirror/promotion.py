@@ -55,16 +55,7 @@ class Promotions:
             stored = await calls.fetch_offsets(mirror.target, PROMOTIONS_GROUP)
             for topic in mirror.topics.values():
                 for partition in topic.partitions:
-                    record = read_checkpoint(stored, topic, partition.index)
-                    if (
-                        record != partition.record
-                        and record is not None
-                        and record.final
-                        and not topic.promoted
-                    ):
-                        # Another copier is promoting the topic.
-                        self._topics.rediscover(Side.TARGET)
-                    partition.record = record
+                    partition.record = read_checkpoint(stored, topic, partition.index)
 
     async def store_requests(self, requests: Mapping[Topic, Selector]) -> None:
         """Store requests for any copier of these topics. Raises RequestError."""
@@ -86,6 +77,7 @@ class Promotions:
         """Promote the topics that are requested and ready. Raises RequestError."""
         mirror = self._mirror
         await self.read_requests()
+        await calls.for_each(mirror.following(), self._notice_promotion)
         units: dict[Selector, list[Topic]] = {}
         for topic in mirror.topics.values():
             request = None if topic.promoted else mirror.request(topic)
@@ -100,6 +92,14 @@ class Promotions:
             ):
                 await self._attempt(request, topics)
         await self._keep_records()
+
+    async def _notice_promotion(self, topic: Topic) -> None:
+        """Find out whether another copier or a user has completed a promotion that has begun."""
+        first = topic.partitions[0]
+        if first.record is not None and first.record.final:
+            with contextlib.suppress(RequestError):  # the next survey finds out as well
+                if await calls.is_promoted(self._mirror.target, first.key):
+                    topic.promoted = True
 
     def _is_ready(self, request: Selector, topics: list[Topic]) -> bool:
         mirror = self._mirror

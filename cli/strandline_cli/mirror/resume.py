@@ -37,6 +37,10 @@ async def _verify(mirror: Mirror, partition: Partition) -> Problem | None:
     start = await calls.list_offset(mirror.target, partition.key, calls.EARLIEST)
     position = await calls.list_offset(mirror.target, partition.key, calls.LATEST)
     stable = await calls.list_offset(mirror.target, partition.key, calls.LATEST, committed=True)
+    if await calls.is_promoted(mirror.target, partition.key):
+        # The offsets may include the records of producers.
+        topic.promoted = True
+        return None
     if position < partition.state.offset:
         # The target has lost records, so the time of the last catch-up no longer applies.
         partition.state, partition.goal = partition.state._replace(complete_ms=None), None
