@@ -6,6 +6,7 @@ MirrorMaker drops aborted records, so the group continues at the right record on
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 from collections.abc import Iterator
@@ -92,12 +93,8 @@ class Migration:
         (command,) = (one for one in pages.commands(PAGE) if one.line.startswith(start))
         done = pages.run(self.directory, command.line)
         show(f"$ {command.line}\n{done.stdout}{done.stderr}")
-        return done.returncode == 0 and any(
-            map(
-                command.matches,
-                (done.stdout, done.stderr + done.stdout, done.stdout.partition("\n\n")[0] + "\n"),
-            )
-        )
+        varying = re.compile(r"[\d.]+ KiB|\S+Z +(SourceActive|-)")
+        return done.returncode == 0 and varying.sub("", done.stdout) == varying.sub("", command.output)
 
     def mirror_maker(self, name: str, properties: str) -> JavaProgram:
         """Return MirrorMaker as the Deployment would start it, but with one replica for each topic."""

@@ -346,6 +346,7 @@ def test_everything_moves_with_its_offsets(clusters, tmp_path):
     try:
         with word_count(tmp_path / "before", kafka.bootstrap) as streams:
             load.continue_for(20)
+            wait_for(copier.topics)
             assert "need a password" not in copier.call("plan"), "the User billing has one"
             copier.restart()
             wait_while_running(streams, lambda: counts(kafka.bootstrap))

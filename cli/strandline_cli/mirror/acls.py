@@ -109,10 +109,10 @@ class Acls:
         surplus = rules.surplus_rules(ours, wanted, spec, mirror.target.connections.user) - self._of_users
         surplus = {rule for rule in surplus if not rules.is_frozen(rule, promoted)}
         if write:
-            # This order never allows more than the old rules or the new rules do.
+            # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
-            await self._delete([rule for rule in surplus if rule.permission is Permission.ALLOW])
             await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
+            await self._delete([rule for rule in surplus if rule.permission is Permission.ALLOW])
             await self._delete([rule for rule in surplus if rule.permission is Permission.DENY])
             ours |= missing
         self.count = len(wanted & ours)

@@ -33,6 +33,8 @@ from strandline_cli.mirror.errors import RequestError, Side, check
 
 CLIENT_ID: Final = "strandline-mirror"
 _CONNECT_TIMEOUT_S: Final = 5.0
+_LOGIN_TIMEOUT_S: Final = 20.0
+"""Covers TLS and SASL, which are slow on a broker that has just started."""
 _MAX_REQUEST_S: Final = 120.0
 _MAX_RESPONSE_BYTES: Final = 128 << 20
 _MAX_IDLE_PER_BROKER: Final = 8
@@ -100,7 +102,7 @@ class Connections:
         try:
             if connection is None:
                 credentials = await self._load()
-                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                async with asyncio.timeout(_LOGIN_TIMEOUT_S):
                     connection = await self._connect(address, credentials.options)
             async with asyncio.timeout(timeout_s):
                 yield connection
@@ -167,7 +169,8 @@ class Connections:
         return self._credentials
 
     async def _connect(self, address: Address, options: dict[str, Any]) -> Connection:
-        stream = await self._network.connect(*address)
+        async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+            stream = await self._network.connect(*address)
         peer = None
         try:
             if "ssl_context" in options:
