@@ -41,6 +41,8 @@ FAILING_S = 60.0
 OUTAGES = ("unexplained", "disks-full", "brokers-down", "bucket-down")
 _OUTAGE_S = FAILING_S + 8
 _PROBE_INTERVAL_S = 2.0
+_STALE_METADATA_S = 1.5 * _PROBE_INTERVAL_S
+"""A probe uses the metadata of the previous one, so the first probe after a recovery fails although the status is true."""
 _BROKER_CAUSES = ("DiskStalled", "BrokersNotReporting")
 
 
@@ -55,6 +57,7 @@ class Status(Feature):
         self._has_canary = False
         # When each request, by its API and partition, began to fail without interruption.
         self._failing_since: dict[tuple[str, TopicPartition], float] = {}
+        self._named_at: dict[tuple[str, TopicPartition], float] = {}
         self._judged: set[tuple[str, TopicPartition]] = set()
         self._oldest: dict[TopicPartition, int] = {}
         steps = world.schedule.steps
@@ -192,10 +195,13 @@ class Status(Feature):
             self._failing_since.pop(request, None)
             self._judged.discard(request)
             return
-        failing_s = cluster.loop.time() - self._failing_since.setdefault(request, cluster.loop.time())
+        now = cluster.loop.time()
+        failing_s = now - self._failing_since.setdefault(request, now)
+        if failing_s >= FAILING_S - _STALE_METADATA_S and self._is_named(*request):
+            self._named_at[request] = now
         if failing_s < FAILING_S:
             return
-        if not self._is_named(*request):
+        if now - self._named_at.get(request, 0.0) > _STALE_METADATA_S:
             shown = self._ready_condition(request[1][0])["message"]
             self.journal.violation(
                 RULE, f"{request[0]} has failed on {request[1]} for {failing_s:.0f} s: {shown}"
