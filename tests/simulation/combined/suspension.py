@@ -10,7 +10,6 @@ import random
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from tests.simulation.combined.checks import Finding
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
@@ -18,6 +17,7 @@ from strandline_broker.cluster.suspension import SuspensionPhase, suspension_of
 from strandline_operator.controller import suspension
 
 if TYPE_CHECKING:
+    from tests.simulation.combined.checks import Finding
     from tests.simulation.mutant import Patch
 
     from strandline_broker.cluster.model import Object
@@ -81,6 +81,6 @@ class Suspension(Feature):
     def pending(self) -> Iterable[Finding]:
         """Wait for the wake."""
         if self._task is not None and (not self._task.done() or self.world.cluster.suspension.phase):
-            yield Finding("stuck", f"the cluster is not awake: {self.world.cluster.suspension}")
+            yield "stuck", f"the cluster is not awake: {self.world.cluster.suspension}"
         elif self._task is not None:
             self._task.result()
