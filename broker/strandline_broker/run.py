@@ -31,6 +31,7 @@ from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
+from strandline_broker.seams.loop_time import TimedSelector
 from strandline_broker.seams.randomness import system_random
 from strandline_broker.seams.threads import SystemThreads, quick_switches
 from strandline_broker.server import reclaimer
@@ -62,9 +63,13 @@ def run(config: BrokerConfig) -> int:
     try:
         Path(config.data_dir).mkdir(parents=True, exist_ok=True)
         limit = raise_limit()
+        selector = TimedSelector()
         # Threads prepare uploads and change files while producers wait, so they must hand the GIL back quickly.
-        with quick_switches():
-            return asyncio.run(_serve(fit_to_file_limit(config, limit), connection_limit(limit)))
+        with (
+            quick_switches(),
+            asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner,
+        ):
+            return runner.run(_serve(fit_to_file_limit(config, limit), connection_limit(limit), selector))
     except (IdentityError, OSError, StoreError) as error:
         print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
@@ -93,14 +98,14 @@ def configure_malloc() -> None:
         logger.debug("no mallopt in this C library")
 
 
-async def _serve(config: BrokerConfig, max_clients: int) -> int:
+async def _serve(config: BrokerConfig, max_clients: int, selector: TimedSelector) -> int:
     store = await _open_store(config)
     # Lease renewals skip fsync, because the disk may be the bottleneck and losing one in a power failure is harmless.
     lease_thread = LeaseThread(lambda: _open_store(config, durable=False))
     try:
         if isinstance(store, SqliteStore):
             config = await with_stored_name(config, store)
-        return await _run_broker(config, store, max_clients, lease_thread)
+        return await _run_broker(config, store, max_clients, lease_thread, selector)
     finally:
         lease_thread.stop()
         await store.close()
@@ -133,7 +138,11 @@ def warn_of_open_listeners(config: BrokerConfig) -> None:
 
 
 async def _run_broker(
-    config: BrokerConfig, store: ClusterStore, max_clients: int, lease_thread: LeaseThread
+    config: BrokerConfig,
+    store: ClusterStore,
+    max_clients: int,
+    lease_thread: LeaseThread,
+    selector: TimedSelector,
 ) -> int:
     loop = asyncio.get_running_loop()
     end = asyncio.Event()
@@ -156,6 +165,7 @@ async def _run_broker(
         boot_id=read_boot_id(),
         on_lost=fail,
         connection_limit=max_clients,
+        loop_time=selector.read,
     )
     preparation = _Preparation(broker)
     starting = loop.create_task(broker.start(preparation.begin, lease_thread))

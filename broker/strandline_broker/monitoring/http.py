@@ -21,6 +21,7 @@ import orjson
 from aiohttp import web
 
 from strandline_broker.monitoring import assets, group_lag
+from strandline_broker.monitoring.load_report import LoadReporter
 from strandline_broker.monitoring.metrics import (
     MetricsRegistry,
     begin_snapshot,
@@ -92,6 +93,7 @@ class HttpServer:
         self._broker = broker
         self._metrics = MetricsRegistry()
         self._sampler = RateSampler()
+        self._load = LoadReporter()
         self._runner: web.AppRunner | None = None
         self._listening: asyncio.Server | None = None
         self._sampling: asyncio.Task[None] | None = None
@@ -348,7 +350,9 @@ class HttpServer:
         )
         async for partitions_slice in _slices(self._broker.replicas):
             found.add(partitions_slice)
-        return orjson.dumps(found.body())
+            self._load.add(partitions_slice)
+        load = self._load.finish(self._broker.loop_time())
+        return orjson.dumps(found.body() | ({"load": load} if load is not None else {}))
 
 
 async def _slices(partitions: Iterable[Partition]) -> AsyncIterator[list[Partition]]:

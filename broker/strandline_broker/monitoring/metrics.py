@@ -406,6 +406,12 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: _histogram(broker.loop_delay.delays),
     ),
     _Row(
+        "strandline_event_loop_busy_seconds",
+        _COUNTER,
+        "Time in which the event loop had work. Its rate, from 0 to 1, is the load that balancing and autoscaling use.",
+        lambda broker: broker.loop_time().busy_s,
+    ),
+    _Row(
         "strandline_log_pending_file_changes",
         _GAUGE,
         "Renames, truncations, deletions and writes of small files that wait for the disk.",

@@ -165,6 +165,7 @@ class Partition:
         "tier",
         "topic",
         "topic_id",
+        "transfers",
         "unfit_epoch",
     )
 
@@ -235,8 +236,9 @@ class Partition:
         self._deletions: dict[asyncio.Future[None], None] = {}
 
         # Bytes since the log was opened, for metrics: from producers, to consumers, and between replicas.
-        self.bytes_in = self.bytes_out = 0
-        self.replicated_in = self.replicated_out = 0
+        self.bytes_in = self.bytes_out = self.replicated_in = self.replicated_out = 0
+        # The appends and reads that carried those bytes.
+        self.transfers = 0
 
     def __repr__(self) -> str:
         return f"<Partition {self.topic}-{self.index} epoch={self.leader_epoch} leader={self.leader_id}>"
@@ -499,6 +501,7 @@ class Partition:
             self.note_rejected(error.code)
             raise
         self.bytes_in += len(records)
+        self.transfers += 1
         row.base_offset = staged.base_offset
         row.append_time_ms = staged.log_append_time_ms
         row.log_start_offset = self.log.start_offset if self.tier is None else self.tier.log_start
@@ -738,6 +741,7 @@ class Partition:
         gaps_below = self.log.compaction.offsets.compacted_below if knows_gaps else LONG_MAX
         self.log.append_follower(records, self.leader_epoch, gaps_below)
         self.replicated_in += len(records)
+        self.transfers += 1
 
     def learn_from_leader(self, high_watermark: int, log_start: int) -> None:
         """Adopt the leader's high watermark and log start offset, capped at the end of this log. Raises KafkaError."""

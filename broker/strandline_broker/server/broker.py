@@ -60,6 +60,7 @@ from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
+from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server import log_dirs
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
@@ -143,6 +144,7 @@ class Broker:
         peers: Peers | None = None,
         bucket: ObjectStore | None = None,
         connection_limit: int = INT_MAX,
+        loop_time: Callable[[], LoopTime] = LoopTime,
     ) -> None:
         """`boot_id` identifies the current kernel boot, and is empty if unknown.
 
@@ -151,6 +153,8 @@ class Broker:
         `peers` overrides the socket connections to other brokers. A caller that sets it must authenticate brokers itself.
 
         `connection_limit` caps `max.connections`, which admin clients can change at runtime.
+
+        `loop_time` measures the event loop. Without it, the broker reports no load.
 
         `on_lost` is called when the process must exit, because another process runs with the same broker id or because a
         log has lost records that other brokers rely on.
@@ -173,19 +177,14 @@ class Broker:
         self.audit = AuditLog(clock, config.broker_id)
         self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
         self.quotas = ClientQuotas(self.view, clock.monotonic)
-        self.logs = LogManager(
-            disk,
-            clock,
-            max_open_files=config.log_open_files_max,
-            producer_expiration_ms=config.producer_id_expiration_ms,
-            in_background=self.disk_threads.removals.submit,
-        )
+        self.logs = self._make_log_manager()
         self.problems = self.logs.problems
         self.storage = self._watch_storage()
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
+        self.loop_time = loop_time
         self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
         self._inter_broker: InterBroker | None = None
         self._peers = peers
@@ -198,6 +197,15 @@ class Broker:
         self.share_delivery: ShareDelivery | None = None
         """None until a share consumer has sent a request to this broker."""
         self.ready = False
+
+    def _make_log_manager(self) -> LogManager:
+        return LogManager(
+            self._disk,
+            self.clock,
+            max_open_files=self.config.log_open_files_max,
+            producer_expiration_ms=self.config.producer_id_expiration_ms,
+            in_background=self.disk_threads.removals.submit,
+        )
 
     def _connect_log_threads(self) -> None:
         self.flusher = Flusher(

@@ -15,6 +15,7 @@ from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.seams.clock import ManualClock
+from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.security.quotas import DEFAULT, Entity, Limit
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
@@ -78,6 +79,7 @@ def fake_broker(*partitions: Any) -> Any:
         ),
         flusher=SimpleNamespace(groups=9),
         loop_delay=LoopDelay(),
+        loop_time=lambda: LoopTime(10.0, 2.5),
         file_worker=SimpleNamespace(pending=0),
         logs=SimpleNamespace(spares=SimpleNamespace(misses=0)),
         replication=replication(),

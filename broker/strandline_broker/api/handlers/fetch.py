@@ -395,6 +395,7 @@ class FetchHandler:
                 size = len(records)
                 left, byte_count = left - size, byte_count + size
                 partition.bytes_out += size
+                partition.transfers += 1
             elif incremental and sent == (high_watermark, start_offset):
                 continue  # the last stable offset changes only together with these offsets
             if not committed:

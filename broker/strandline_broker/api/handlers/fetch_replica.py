@@ -454,6 +454,7 @@ class ReplicaFetchHandler:
             reading.left -= found.length
             reading.byte_count += found.length
             partition.replicated_out += found.length
+            partition.transfers += 1
             partition.note_sent(replica_id, target.fetch_offset)
             if self._limit is not None:
                 self._limit.count_bytes(partition, replica_id, found.length, now)

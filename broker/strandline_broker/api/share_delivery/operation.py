@@ -318,6 +318,7 @@ class ShareOperation(Pending):
                 continue
             if is_admitted:
                 leaders[name].partition.bytes_out += sum(map(len, row.records))
+                leaders[name].partition.transfers += 1
                 continue
             for first, last, _ in row.acquired:
                 leaders[name].withdraw(self._session.member_id, first, last + 1)

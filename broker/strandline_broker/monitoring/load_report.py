@@ -1,0 +1,94 @@
+"""The `load` object of `/v1/tiers`: a broker's load, and its busiest and largest replicas. The operator plans with it.
+
+Timing each partition would slow down every request. Instead, the measured load is divided among the replicas in proportion
+to an estimate of their work. A report covers the time since the previous report.
+"""
+
+from __future__ import annotations
+
+import heapq
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.loop_time import LoopTime
+
+MAX_REPLICAS: Final = 200
+"""The length limit of each list of replicas."""
+# Rough CPU costs, from the request and throughput figures of docs/benchmarks.md.
+_TRANSFER_S: Final = 100e-6
+_BYTE_S: Final = 2e-9
+# A replica is charged at most this multiple of its estimate. Load with another cause, such as TLS handshakes, therefore
+# does not make a quiet partition look hot.
+_MAX_ESTIMATE_FACTOR: Final = 20
+
+
+def estimate_work_s(partition: Partition) -> float:
+    """Return the estimated CPU seconds of a replica's traffic since its log was opened."""
+    byte_count = partition.bytes_in + partition.bytes_out + partition.replicated_in + partition.replicated_out
+    return partition.transfers * _TRANSFER_S + byte_count * _BYTE_S
+
+
+class LoadReporter:
+    """Builds successive reports. For each report, call `add` with all replicas and then `finish`."""
+
+    def __init__(self) -> None:
+        # The event loop's time and each replica's work at the previous report.
+        self._previous: LoopTime | None = None
+        self._previous_work_s: dict[Partition, float] = {}
+        self._work_s: dict[Partition, float] = {}
+        self._busiest: list[tuple[float, Partition]] = []
+        self._largest: list[tuple[int, Partition]] = []
+        self._total_work_s = 0.0
+        self._total_bytes = 0
+
+    def add(self, partitions: Iterable[Partition]) -> None:
+        """Count some replicas."""
+        for partition in partitions:
+            if partition in self._work_s:
+                continue  # A cancelled request has counted it.
+            self._work_s[partition] = total_s = estimate_work_s(partition)
+            if (work_s := total_s - self._previous_work_s.get(partition, 0.0)) > 0:
+                self._total_work_s += work_s
+                self._busiest.append((work_s, partition))
+            if size := partition.log.size_bytes:
+                self._total_bytes += size
+                self._largest.append((size, partition))
+        self._busiest = heapq.nlargest(MAX_REPLICAS, self._busiest, key=itemgetter(0))
+        self._largest = heapq.nlargest(MAX_REPLICAS, self._largest, key=itemgetter(0))
+
+    def finish(self, now: LoopTime) -> dict[str, Any] | None:
+        """Return the report, or None if no time has been measured since a previous report."""
+        body = None
+        if self._previous is not None and now.elapsed_s > self._previous.elapsed_s:
+            body = self._body(now.elapsed_s - self._previous.elapsed_s, now.busy_s - self._previous.busy_s)
+        self._previous, self._previous_work_s = now, self._work_s
+        self._work_s, self._busiest, self._largest = {}, [], []
+        self._total_work_s, self._total_bytes = 0.0, 0
+        return body
+
+    def _body(self, seconds: float, busy_s: float) -> dict[str, Any]:
+        factor = min(_MAX_ESTIMATE_FACTOR, busy_s / self._total_work_s) if self._total_work_s else 0.0
+        return {
+            "seconds": round(seconds, 3),
+            "load": round(busy_s / seconds, 4),
+            "sizeBytes": self._total_bytes,
+            "replicas": len(self._work_s),
+            "busiest": [
+                {
+                    **_key(partition),
+                    "leader": partition.is_leader,
+                    "load": round(work_s * factor / seconds, 4),
+                }
+                for work_s, partition in self._busiest
+            ],
+            "largest": [{**_key(partition), "sizeBytes": size} for size, partition in self._largest],
+        }
+
+
+def _key(partition: Partition) -> dict[str, Any]:
+    return {"topicId": str(UUID(bytes=partition.topic_id)), "partition": partition.index}

@@ -1,0 +1,67 @@
+"""A broker measures the busy time of its event loop, and divides it among its replicas."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from uuid import UUID
+
+import pytest
+
+from strandline_broker.monitoring.load_report import MAX_REPLICAS, LoadReporter
+from strandline_broker.seams.loop_time import LoopTime, TimedSelector
+
+
+class Replica:
+    topic_id = UUID(int=1).bytes
+    bytes_in = bytes_out = replicated_in = replicated_out = transfers = 0
+
+    def __init__(self, index, size=0, *, is_leader=True):
+        self.index, self.is_leader, self.log = index, is_leader, SimpleNamespace(size_bytes=size)
+
+
+def report(reporter, replicas, elapsed_s, busy_s):
+    for start in range(0, len(replicas), 100):
+        reporter.add(replicas[start : start + 100])
+    return reporter.finish(LoopTime(elapsed_s, busy_s))
+
+
+def test_only_a_wait_for_events_is_idle_time():
+    times = iter([100.0, 101.0, 104.0, 110.0])
+    with TimedSelector(lambda: next(times)) as selector:
+        selector.select(0)
+        selector.select(1e-6)
+        assert selector.read() == LoopTime(elapsed_s=10.0, busy_s=7.0)
+
+
+def test_the_load_since_the_previous_report_is_divided_by_work():
+    reporter, replicas = LoadReporter(), [Replica(0), Replica(1, is_leader=False), Replica(2)]
+    replicas[2].transfers = 10**6
+    assert report(reporter, replicas, 100, 90) is None
+    replicas[0].transfers, replicas[1].replicated_in = 30_000, 500_000_000
+    body = report(reporter, replicas, 110, 98)
+    assert (body["seconds"], body["load"]) == (10, 0.8)
+    assert [(row["partition"], row["leader"], row["load"]) for row in body["busiest"]] == [
+        (0, True, 0.6),
+        (1, False, 0.2),
+    ]
+
+
+def test_load_with_another_cause_does_not_make_a_quiet_partition_hot():
+    reporter, replica = LoadReporter(), Replica(0)
+    report(reporter, [replica], 0, 0)
+    replica.transfers = 10
+    body = report(reporter, [replica], 10, 10)
+    assert body["load"] == 1
+    assert body["busiest"][0]["load"] == pytest.approx(0.002)
+
+
+def test_the_lists_are_limited_and_the_totals_are_complete():
+    reporter, replicas = LoadReporter(), [Replica(index, size=index) for index in range(1000)]
+    report(reporter, replicas, 0, 0)
+    for replica in replicas:
+        replica.transfers = 1000 - replica.index
+    reporter.add(replicas[:100])  # This request was cancelled.
+    body = report(reporter, replicas, 100, 50)
+    assert [row["partition"] for row in body["busiest"]] == list(range(MAX_REPLICAS))
+    assert [row["sizeBytes"] for row in body["largest"]] == list(range(999, 999 - MAX_REPLICAS, -1))
+    assert (body["replicas"], body["sizeBytes"]) == (1000, sum(range(1000)))
