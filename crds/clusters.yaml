@@ -125,9 +125,10 @@ spec:
                 rebalance:
                   description: >-
                     Whether partitions move to new brokers automatically (Automatic) or only when you create a Rebalance
-                    (Manual). Brokers that are being removed are drained in either case.
+                    (Manual). Continuous is like Automatic, and also moves partitions off brokers with too much load or
+                    data. Brokers that are being removed are drained in every case.
                   type: string
-                  enum: [Automatic, Manual]
+                  enum: [Automatic, Continuous, Manual]
                   default: Automatic
                 suspended:
                   description: >-
@@ -1359,8 +1360,9 @@ spec:
                         'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'reassignment.max.partitions',
-                        'cluster.max.partitions', 'broker.max.partitions', 'auto.create.topics.enable'])
+                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
+                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
+                        'auto.create.topics.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1382,29 +1384,31 @@ spec:
                         'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'reassignment.max.partitions',
-                        'cluster.max.partitions', 'broker.max.partitions', 'auto.create.topics.enable']))[0]].map(k,
-                        'unknown config name: ' + k + [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or
-                        compression.lz4.level or compression.type or compression.zstd.level', 'dele':
-                        'delete.retention.ms', 'file': 'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms',
-                        'foll': 'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
-                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas or
-                        leader.imbalance.check.interval.seconds', 'loca': 'local.retention.bytes or local.retention.ms',
-                        'max.': 'max.compaction.lag.ms or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
-                        message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
-                        or min.compaction.lag.ms or min.insync.replicas', 'prea': 'preallocate', 'remo':
-                        'remote.log.copy.disable or remote.log.delete.on.disable or remote.storage.enable', 'rete':
-                        'retention.bytes or retention.ms', 'segm': 'segment.bytes or segment.index.bytes or
-                        segment.jitter.ms or segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs':
-                        'offsets.topic.num.partitions or offsets.topic.replication.factor or
-                        offsets.topic.segment.bytes', 'tran': 'transaction.state.log.num.partitions or
-                        transaction.state.log.replication.factor or transaction.state.log.min.isr or
-                        transaction.state.log.segment.bytes', 'shar': 'share.coordinator.state.topic.num.partitions or
+                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
+                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
+                        'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
+                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
+                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
+                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
+                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
+                        'leader.replication.throttled.replicas or leader.imbalance.check.interval.seconds', 'loca':
+                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
+                        max.message.bytes', 'mess': 'message.timestamp.after.max.ms or message.timestamp.before.max.ms
+                        or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio or min.compaction.lag.ms or
+                        min.insync.replicas', 'prea': 'preallocate', 'remo': 'remote.log.copy.disable or
+                        remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
+                        retention.ms', 'segm': 'segment.bytes or segment.index.bytes or segment.jitter.ms or
+                        segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs': 'offsets.topic.num.partitions or
+                        offsets.topic.replication.factor or offsets.topic.segment.bytes', 'tran':
+                        'transaction.state.log.num.partitions or transaction.state.log.replication.factor or
+                        transaction.state.log.min.isr or transaction.state.log.segment.bytes', 'shar':
+                        'share.coordinator.state.topic.num.partitions or
                         share.coordinator.state.topic.replication.factor or share.coordinator.state.topic.min.isr or
                         share.coordinator.state.topic.segment.bytes', 'auto': 'auto.leader.rebalance.enable or
-                        auto.create.topics.enable', 'reas': 'reassignment.max.partitions', 'clus':
-                        'cluster.max.partitions', 'brok': 'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p))
-                        ? ' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        auto.create.topics.enable', 'load': 'load.imbalance.window.seconds', 'reas':
+                        'reassignment.max.partitions', 'clus': 'cluster.max.partitions', 'brok':
+                        'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
+                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -1962,6 +1966,15 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         leader.imbalance.check.interval.seconds: write a whole number; at least 1 and at most 86400
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('load.imbalance.window.seconds' in self) ||
+                        [string(self['load.imbalance.window.seconds']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 10.0 <= n && n <= 86400.0)))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        load.imbalance.window.seconds: write a whole number; at least 10 and at most 86400
                     - rule: >-
                         oldSelf.orValue({}) == self || !('reassignment.max.partitions' in self) ||
                         [string(self['reassignment.max.partitions']).replace(' ', '')].all(x,

@@ -56,7 +56,8 @@ spec:
         openAPIV3Schema:
           description: >-
             A Rebalance spreads the partitions of a Cluster across its brokers, or drains brokers. The operator creates
-            one automatically when brokers are added or removed. Create your own with mode DryRun to preview a plan.
+            one automatically when brokers are added or removed, and for overloaded brokers if the Cluster has rebalance:
+            Continuous. Create your own with mode DryRun to preview a plan.
           type: object
           required: [spec]
           properties:
@@ -159,6 +160,30 @@ spec:
                   description: Imbalance after the moves, measured like spreadBefore.
                   type: integer
                   format: int32
+                load:
+                  description: >-
+                    The load of each broker, in percent of its capacity. Present if the Cluster has rebalance: Continuous
+                    and all brokers have reported their load.
+                  type: array
+                  maxItems: 1000
+                  x-kubernetes-list-type: atomic
+                  items:
+                    description: The load of one broker while the preferred replicas lead.
+                    type: object
+                    required: [broker, before, after]
+                    properties:
+                      broker:
+                        description: Id of the broker.
+                        type: integer
+                        format: int32
+                      before:
+                        description: Load before the moves.
+                        type: integer
+                        format: int32
+                      after:
+                        description: Expected load after the moves.
+                        type: integer
+                        format: int32
                 brokers:
                   description: The brokers over which partitions are spread.
                   type: array

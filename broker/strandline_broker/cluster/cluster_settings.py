@@ -32,6 +32,7 @@ SHARE_STATE_MIN_ISR = "share.coordinator.state.topic.min.isr"
 SHARE_STATE_SEGMENT_BYTES = "share.coordinator.state.topic.segment.bytes"
 AUTO_LEADER_REBALANCE = "auto.leader.rebalance.enable"
 LEADER_IMBALANCE_CHECK_INTERVAL = "leader.imbalance.check.interval.seconds"
+LOAD_WINDOW = "load.imbalance.window.seconds"
 REASSIGNMENT_MAX_PARTITIONS = "reassignment.max.partitions"
 MAX_PARTITIONS = "cluster.max.partitions"
 MAX_BROKER_PARTITIONS = "broker.max.partitions"
@@ -140,6 +141,14 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
             1,
             86_400,
             "How long all brokers must be stable before leadership moves back to the preferred replicas.",
+        ),
+        _setting(
+            LOAD_WINDOW,
+            900,
+            10,
+            86_400,
+            "How long a broker must be overloaded before `rebalance: Continuous` moves partitions. The next moves follow "
+            "after four times as long at the earliest.",
         ),
         _setting(
             REASSIGNMENT_MAX_PARTITIONS,

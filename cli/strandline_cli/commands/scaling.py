@@ -58,6 +58,7 @@ REJECTION_RETRY_S = 12.0
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
 _SUSPENDED = "the cluster is suspended; wake it by applying its Cluster with suspended: false"
+LOAD_COLUMNS = ("BROKER", "LOAD-BEFORE", "LOAD-AFTER")
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
 _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
 
@@ -516,6 +517,9 @@ class _Session:
             return
         if rebalance.plan:
             self.report(format_table(MOVE_COLUMNS, [move_row(move, copied) for move in rebalance.plan]))
+        if load := rebalance.status.get("load"):
+            rows = [(str(row["broker"]), f"{row['before']} %", f"{row['after']} %") for row in load]
+            self.report(format_table(LOAD_COLUMNS, rows))
         self.report(summary.plan_line(rebalance))
         if mode is RebalanceMode.DRY_RUN:
             if rebalance.plan and not leaving:

@@ -26,6 +26,7 @@ class Reason(StrEnum):
     REASSIGNING = "Reassigning"
     REPLICAS_OVERRIDDEN = "ReplicasOverridden"
     REBALANCING = "Rebalancing"
+    HOT_PARTITION = "HotPartition"
     MACHINES_SHARED = "MachinesShared"
     ACCESS_RULES_IGNORED = "AccessRulesIgnored"
     RESOURCE_CONFLICT = "ResourceConflict"

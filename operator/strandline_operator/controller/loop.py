@@ -49,6 +49,7 @@ from strandline_operator.controller.elections import (
 )
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
+from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.probe_writer import write_probes
 from strandline_operator.controller.rebalances import make_plan
 from strandline_operator.controller.restore import is_restored
@@ -168,6 +169,7 @@ class Controller:
         self._tiers: TopicSizes = {}
         self._tier_problems: TopicProblems = {}
         self._room: Mapping[int, int] = {}
+        self._measurements = Measurements()
         self._health = Health()
         self._inventory = Inventory()
         self._cache = DecisionCache()
@@ -228,6 +230,12 @@ class Controller:
         if (sizes, problems or {}) != (self._tiers, self._tier_problems):
             self._tiers, self._tier_problems = sizes, problems or {}
             self._enqueue()
+
+    def report_measurements(self, measurements: Measurements) -> None:
+        """Set the measured loads and sizes for plans, and the findings that need a decision."""
+        if measurements.overloaded or measurements.hot != self._measurements.hot:
+            self._enqueue()
+        self._measurements = measurements
 
     def report_health(self, health: Health) -> None:
         """Set the brokers' problems, repairs and scrubs for statuses."""
@@ -486,6 +494,7 @@ class Controller:
             tiers=self._tiers,
             tier_problems=self._tier_problems,
             room=self._room,
+            measurements=self._measurements,
             health=self._health,
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
             full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),

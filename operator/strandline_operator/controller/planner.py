@@ -1,13 +1,18 @@
-"""Computes which partitions move where when brokers are added or emptied. Pure and deterministic.
+"""Computes which partitions move where when brokers are added, emptied or overloaded. Pure and deterministic.
 
 1. **Empty.** Replicas leave the brokers that must be emptied, the largest first.
 2. **Separate.** A replica moves if it needlessly shares a machine or a rack with another replica of its partition.
-3. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the
+3. **Relieve.** Given `Loads`, brokers with too much load hand over leaderships of busy partitions, which copies
+   nothing. Replicas move only if that is not enough.
+4. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the
    excess moves. Partitions that are cheap to copy go first.
-4. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
+5. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
 
 Each step chooses the emptiest broker that has space and shares a machine or rack with the fewest other replicas. Without
-`Objective.spread`, only step 1 runs, and step 4 for the partitions that it moved.
+`Objective.spread`, only step 1 runs, and the leaders of the partitions that it moved are balanced.
+
+Load takes priority, so that the goals cannot undo each other: step 4 raises no broker's load above a ceiling, and step 5
+leaves the leaders of busy partitions alone. A load is a fraction of one broker's capacity.
 """
 
 from __future__ import annotations
@@ -15,7 +20,8 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -46,6 +52,20 @@ _NAMED: Final = 5
 _AIM_PERCENT: Final = 5
 _EPSILON: Final = 1e-9
 _ORDER: Final = "spread leaders"
+_RELIEF: Final = "spread load"
+
+HOT_LOAD: Final = 0.6
+"""A partition that puts this load on its leader would overload any broker, so balancing does not move it."""
+BUSY_LOAD: Final = 0.001
+"""A partition with less load on each of its brokers is balanced by count and size only."""
+# Margins above the average load. A broker is relieved if it exceeds the limit, until it is within the aim. Other steps may
+# raise it to the ceiling. The margins are fractions of the average, but of at least `_MIN_AVERAGE_LOAD`.
+_LOAD_AIM, _LOAD_CEILING, _LOAD_LIMIT = 0.05, 0.10, 0.15
+_MIN_AVERAGE_LOAD: Final = 0.3
+# What a move must gain in load. Copying 10 GiB has to take 5 % off a broker, and so does pausing a coordinator.
+_CHARGE_PER_REPLICA: Final = 0.002
+_CHARGE_PER_BYTE: Final = 0.05 / (10 << 30)
+_CHARGE_PER_COORDINATOR: Final = 0.05
 
 
 class _Stage(NamedTuple):
@@ -79,18 +99,41 @@ class Sizes:
 NO_SIZES: Final = Sizes({}, {}, {}, {})
 
 
+class PartitionLoad(NamedTuple):
+    """The load that a partition puts on its leader, and on each follower."""
+
+    leader: float = 0.0
+    follower: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Loads:
+    """The measured load of the busy partitions by (topic, partition), and each broker's `other` load, which cannot move."""
+
+    partitions: Mapping[tuple[str, int], PartitionLoad]
+    other: Mapping[int, float]
+
+
+NO_LOADS: Final = Loads({}, {})
+
+
 @dataclass(frozen=True, slots=True)
 class Objective:
     """The goal of a plan.
 
     `brokers` are alive and not leaving, and may hold replicas. The `cordoned` ones get no new replicas, and `emptied`
     brokers must end with none. `spread` also moves partitions for balance and off shared machines.
+
+    With `has_new_brokers`, replicas are evened out before the load is, because a new broker would otherwise get its share
+    of the load in a few replicas. `max_moves` is a limit below `MOVES_MAX`.
     """
 
     brokers: tuple[BrokerIdentity, ...]
     emptied: frozenset[int] = frozenset()
     cordoned: frozenset[int] = frozenset()
     spread: bool = True
+    has_new_brokers: bool = False
+    max_moves: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +143,7 @@ class Plan:
     `later` counts the moves left for the next plan. `to_copy` and `in_bucket` are bytes of the new replicas, and
     `move_bytes` is each move's part of `to_copy`. A `spread` is the largest deviation of a broker from the average, in
     percent of bytes or of replicas. `shared_nodes` counts the partitions that end with two replicas on one machine.
+    `load` has each broker's load before and after the moves, if it was measured.
     """
 
     moves: tuple[Move, ...]
@@ -112,6 +156,7 @@ class Plan:
     remark: str
     later: int = 0
     move_bytes: tuple[int, ...] = ()
+    load: Mapping[int, tuple[float, float]] = field(default_factory=dict)
 
 
 def plan(
@@ -119,6 +164,7 @@ def plan(
     objective: Objective,
     sizes: Sizes = NO_SIZES,
     factors: Mapping[UUID, int] | None = None,
+    loads: Loads = NO_LOADS,
 ) -> Plan:
     """Return the moves that meet an objective.
 
@@ -126,8 +172,8 @@ def plan(
     starts from their result. Deleted topics do not move. A running reassignment keeps its target unless that includes an
     emptied broker.
     """
-    draft = _Draft(partition_sets, objective, sizes)
-    spread_before = draft.spread()
+    draft = _Draft(partition_sets, objective, sizes, loads)
+    spread_before, load_before = draft.spread(), draft.load.copy()
     draft.change_factors(factors or {})
     draft.empty()
     if rejections := tuple(draft.rejections()):
@@ -136,13 +182,16 @@ def plan(
         return Plan((), 0, 0, spread_before, spread_before, rejections, draft.shared_nodes(), remark)
     if objective.spread:
         draft.separate()
-        draft.even_out()
+        draft.balance()
+    else:
+        draft.relieve(draft.moved, may_copy=False, margin=_LOAD_AIM)
     later = draft.cut()
     draft.order(among_all=objective.spread and not later)
     added = [
         (partition, len(set(partition.after).difference(partition.before, partition.in_sync)))
         for partition in draft.moved
     ]
+    measured = sorted(loads.other and {*loads.other, *(broker.broker_id for broker in objective.brokers)})
     move_bytes = tuple(partition.copied * count for partition, count in added)
     return Plan(
         moves=tuple(partition.move() for partition in draft.moved),
@@ -155,6 +204,7 @@ def plan(
         remark=_remark(objective, len(draft.moved), later, spread_before, draft.spread()),
         later=later,
         move_bytes=move_bytes,
+        load={b: (max(0.0, load_before[b]), max(0.0, draft.load[b])) for b in measured},
     )
 
 
@@ -175,7 +225,7 @@ def _remark(objective: Objective, moves: int, later: int, before: int, after: in
 
 @dataclass(slots=True, eq=False)
 class _Partition:
-    """A partition in a draft. If `free`, it may move for balance. `reason` is empty unless it moves."""
+    """A partition in a draft. It may move for balance if `free`, and has load if `busy`. Only a move has a `reason`."""
 
     topic: str
     number: int
@@ -187,8 +237,17 @@ class _Partition:
     copied: int
     tiered: int
     free: bool
+    load: PartitionLoad
+    busy: bool
     overrides_factor: int = 0
     reason: str = ""
+
+    @property
+    def is_hot(self) -> bool:
+        return self.load.leader >= HOT_LOAD
+
+    def load_on(self, broker_id: int) -> float:
+        return self.load.leader if broker_id == self.after[0] else self.load.follower
 
     def move(self) -> Move:
         return Move(self.topic, self.number, self.before, self.after, self.reason)
@@ -197,27 +256,34 @@ class _Partition:
 class _Draft:
     """The placement of all replicas while a plan is computed, and the resulting load of each broker."""
 
-    def __init__(self, partition_sets: Iterable[PartitionSet], objective: Objective, sizes: Sizes) -> None:
+    def __init__(
+        self, partition_sets: Iterable[PartitionSet], objective: Objective, sizes: Sizes, loads: Loads
+    ) -> None:
         self._objective = objective
+        self._max_moves = objective.max_moves or MOVES_MAX
         self._emptied = objective.emptied
         self._brokers = tuple(sorted(b for b in objective.brokers if b.broker_id not in objective.emptied))
         self._remaining = tuple(broker.broker_id for broker in self._brokers)
         self._targets = tuple(b for b in self._remaining if b not in objective.cordoned)
         self._domains = Domains(objective.brokers)
         self._room: dict[int, float] = {b: sizes.free.get(b, math.inf) for b in self._remaining}
-        self._load = Load()
+        self._counts = Load()
         self._stored: Counter[int] = Counter()
         self._held: Counter[tuple[int, str]] = Counter()
-        self._partitions = list(_read_partitions(partition_sets, sizes))
+        self.load = defaultdict(float, {b: _quantize(load) for b, load in loads.other.items()})
+        """The load of each broker while the preferred replicas lead."""
+        self._load_ceiling = math.inf
+        self._partitions = list(_read_partitions(partition_sets, sizes, loads))
+        self._has_busy = any(partition.busy for partition in self._partitions)
         for partition in self._partitions:
             self._count(partition, 1)
         # The weights of a byte and of a replica in a broker's fullness, which averages 2.
         count = max(1, len(self._remaining))
         self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
-        self._per_replica = count / max(self._load.replicas.total(), 1)
+        self._per_replica = count / max(self._counts.replicas.total(), 1)
         self._unplaceable: dict[str, _Partition] = {}
         self._excessive: dict[str, int] = {}
-        # The replicas and reasons of the moved partitions at the moment when the plan reached `MOVES_MAX`.
+        # The replicas and reasons of the moved partitions at the moment when the plan became full.
         self._first: dict[_Partition, tuple[tuple[int, ...], str]] = {}
         self.moved: list[_Partition] = []
         """Partitions that move, in the order in which the steps found them."""
@@ -225,7 +291,7 @@ class _Draft:
     def spread(self) -> int:
         """Return the largest deviation from the average in percent. Cordoned brokers below the average are ignored."""
         furthest = 0.0
-        for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._load.replicas, 1e-9)):
+        for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._counts.replicas, 1e-9)):
             average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
             for broker_id in self._remaining:
                 off = (loads[broker_id] - average) / max(average, least)
@@ -255,7 +321,7 @@ class _Draft:
                 continue
             try:
                 after = with_factor(
-                    partition.after, factor, targets, in_sync=partition.in_sync, load=self._load
+                    partition.after, factor, targets, in_sync=partition.in_sync, load=self._counts
                 )
             except NotEnoughBrokers:
                 continue  # Cordoned brokers accept no replicas, which the Topic's status reports.
@@ -341,29 +407,130 @@ class _Draft:
             for used, count in ((used_nodes, nodes), (used_racks, racks))
         )
 
-    def even_out(self) -> None:
-        """Move replicas from brokers above the average to brokers below it, unless all are near it already."""
-        if self.spread() <= LIMIT_PERCENT:
+    def balance(self) -> None:
+        """Relieve and even out in turns, because a move of one kind can make room for a move of the other."""
+        if self._objective.has_new_brokers or not self._has_busy:
+            self._even_out()
+        if not self._has_busy:
             return
+        busy = [partition for partition in self._partitions if partition.busy and partition.free]
+        self._load_ceiling = self._load_above_average(_LOAD_CEILING)
+        margin = _LOAD_AIM if self.moved else _LOAD_LIMIT
+        for _ in range(_ROUNDS_MAX):
+            self.relieve(busy, may_copy=True, margin=margin)
+            margin = _LOAD_LIMIT
+            if not self._even_out():
+                return
+
+    def relieve(self, partitions: Iterable[_Partition], *, may_copy: bool, margin: float) -> None:
+        """Move load off the brokers that exceed the average by `margin`, for as long as a move is worth its cost."""
+        movable = [partition for partition in partitions if partition.busy and not partition.is_hot]
+        if not movable:
+            return
+        limit, aim = self._load_above_average(margin), self._load_above_average(_LOAD_AIM)
+        held: dict[int, dict[_Partition, None]] = defaultdict(dict)
+        for partition in movable:
+            for broker_id in partition.after:
+                held[broker_id][partition] = None
+        overloaded: set[int] = set()
+        # Each move lowers the sum of the squared loads, so the loop ends.
+        while True:
+            overloaded.update(b for b in self._remaining if self.load[b] > limit)
+            sources = sorted((b for b in overloaded if self.load[b] > aim), key=lambda b: (-self.load[b], b))
+            moved = False
+            for source in sources:
+                while self.load[source] > aim and self._hand_over_leadership(source, held[source]):
+                    moved = True
+            if not moved and may_copy:
+                moved = any([self._hand_over_replica(source, held) for source in sources])  # noqa: C419 - one move each
+            if not moved:
+                return
+
+    def _load_above_average(self, margin: float) -> float:
+        average = sum(self.load[b] for b in self._remaining) / max(1, len(self._remaining))
+        return average + margin * max(average, _MIN_AVERAGE_LOAD)
+
+    def _relief(self, partition: _Partition, source: int, target: int, load: float) -> float:
+        """Return by how much moving this load lowers the higher load of two brokers, less the charge for a coordinator."""
+        pauses_coordinator = partition.topic in INTERNAL_TOPICS and source == partition.after[0]
+        gain = min(load, self.load[source] - self.load[target] - load)
+        return gain - _CHARGE_PER_COORDINATOR * pauses_coordinator
+
+    def _hand_over_leadership(self, source: int, held: Iterable[_Partition]) -> bool:
+        """Make the best change of a preferred leader away from a broker. Return whether there was one."""
+        candidates = (
+            (
+                self._relief(partition, source, b, partition.load.leader - partition.load.follower),
+                partition,
+                b,
+            )
+            for partition in held
+            if partition.after[0] == source
+            for b in sorted(partition.after[1:])
+            if b in self._room and (b in partition.in_sync or b not in partition.before)
+        )
+        best = max(candidates, key=itemgetter(0), default=None)
+        if best is None or best[0] < BUSY_LOAD / 2:
+            return False
+        _, partition, target = best
+        self._put(partition, (target, *(b for b in partition.after if b != target)))
+        self._record_move(partition, _RELIEF)
+        return True
+
+    def _hand_over_replica(self, source: int, held: Mapping[int, dict[_Partition, None]]) -> bool:
+        """Make the best move of a replica away from a broker. Return whether there was one."""
+        targets = sorted(self._targets, key=self.load.__getitem__)
+        candidates = []
+        for partition in held[source]:
+            sharing = self._domains.sharing([b for b in partition.after if b != source])
+            for target in targets:
+                if (
+                    target not in partition.after
+                    and self._room[target] >= partition.stored
+                    and sharing(target) <= sharing(source)
+                ):
+                    relief = self._relief(partition, source, target, partition.load_on(source))
+                    charge = _CHARGE_PER_REPLICA + _CHARGE_PER_BYTE * partition.copied
+                    candidates.append((relief - charge, partition, target))
+                    break
+        best = max(candidates, key=itemgetter(0), default=None)
+        if best is None or best[0] <= 0:
+            return False
+        _, partition, target = best
+        self._move(partition, source, target, _RELIEF)
+        held[target][partition] = held[source].pop(partition)
+        return True
+
+    def _keeps_load(self, partition: _Partition, source: int, target: int) -> bool:
+        """Return whether a replica may move for another goal than load."""
+        return not partition.busy or self.load[target] + partition.load_on(source) <= self._load_ceiling
+
+    def _even_out(self) -> bool:
+        """Move replicas from brokers above the average to brokers below it. Return whether a replica moved."""
+        if self.spread() <= LIMIT_PERCENT:
+            return False
         count = len(self._remaining)
         self._average = (
             sum(self._stored[b] for b in self._remaining) * self._per_byte / count,
-            sum(self._load.replicas[b] for b in self._remaining) * self._per_replica / count,
+            sum(self._counts.replicas[b] for b in self._remaining) * self._per_replica / count,
         )
         of_topic = Counter(partition.topic for partition in self._partitions for _ in partition.after)
         self._share = {topic: replicas / count for topic, replicas in of_topic.items()}
         # Partitions that are mostly in the bucket come first. The rest are not sorted by size, so that large and small ones
         # move alike and bytes and counts are balanced together.
         order = sorted(
-            (partition for partition in self._partitions if partition.free),
+            (partition for partition in self._partitions if partition.free and not partition.is_hot),
             key=lambda p: (2 * p.copied > p.stored, p.topic, p.number),
         )
+        moved = False
         for stage in _STAGES:
             for _ in range(_ROUNDS_MAX):
                 if self.spread() <= (_AIM_PERCENT if stage.worth > 1 else LIMIT_PERCENT):
-                    return
+                    return moved
                 if not self._even_out_once(order, stage):
                     break
+                moved = True
+        return moved
 
     def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
         """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
@@ -404,6 +571,7 @@ class _Draft:
                 and self._room[target] >= partition.stored
                 and gain + self._gain(target, bytes_, replica) >= least
                 and sharing(target) <= sharing(source)
+                and self._keeps_load(partition, source, target)
             ):
                 return target
         return None
@@ -412,7 +580,7 @@ class _Draft:
         """Return how far a broker is above the average in bytes and in replicas, as fractions of the average."""
         return (
             self._stored[broker_id] * self._per_byte - self._average[0],
-            self._load.replicas[broker_id] * self._per_replica - self._average[1],
+            self._counts.replicas[broker_id] * self._per_replica - self._average[1],
         )
 
     def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
@@ -433,33 +601,35 @@ class _Draft:
             moved[partition.topic].append(partition)
         for topic, partitions in moved.items():
             self._order(partitions, led[topic], MOVES_MAX)
-        self._order(self.moved, self._load.leaders, MOVES_MAX)
-        leaders = [self._load.leaders[b] for b in self._remaining]
+        self._order(self.moved, self._counts.leaders, MOVES_MAX)
+        leaders = [self._counts.leaders[b] for b in self._remaining]
         average = sum(leaders) / max(1, len(leaders))
         off = max((abs(count - average) for count in leaders), default=0)
         if among_all and (self.moved or off > max(1, average * LIMIT_PERCENT / 100)):
-            others = [partition for partition in self._partitions if partition.free]
-            self._order(others, self._load.leaders, MOVES_MAX - len(self.moved))
+            # Under load, the number of leaders is not worth the pause of a coordinator.
+            fixed = INTERNAL_TOPICS if self._has_busy else ()
+            others = [p for p in self._partitions if p.free and p.topic not in fixed]
+            self._order(others, self._counts.leaders, self._max_moves - len(self.moved))
         self._forget_returned()
         self._order_followers()
 
     def _order_followers(self) -> None:
         """Spread the successors of each leader, among the partitions that move anyway."""
         for partition in self.moved:
-            self._load.count(partition.after, -1)
+            self._counts.count(partition.after, -1)
         for partition in self.moved:
-            partition.after = with_successor(partition.after, self._load.successions)
-            self._load.count(partition.after)
+            partition.after = with_successor(partition.after, self._counts.successions)
+            self._counts.count(partition.after)
 
     def cut(self) -> int:
-        """Undo the moves beyond `MOVES_MAX`, and return their number.
+        """Undo the moves beyond the plan's limit, and return their number.
 
         The draft returns to its state when the plan became full, because each step until then was an improvement by itself.
         A final placement may be good only together with later moves, so successive plans could otherwise cycle.
         """
         self._forget_returned()
         found = len(self.moved)
-        if found > MOVES_MAX:
+        if found > self._max_moves:
             self.return_to(self._first)
         return found - len(self.moved)
 
@@ -479,10 +649,13 @@ class _Draft:
             if set(partition.after) == set(partition.before):
                 if partition.after[0] == partition.before[0]:
                     self._put(partition, partition.before)
-                partition.reason = _ORDER if partition.after[0] != partition.before[0] else ""
+                    partition.reason = ""
+                else:
+                    partition.reason = _RELIEF if partition.busy else _ORDER
         self.moved = [partition for partition in self.moved if partition.reason]
 
     def _order(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
+        partitions = [partition for partition in partitions if not partition.busy]
         placements = [partition.after for partition in partitions]
         balance_leaders(placements, leaders.copy(), most=most)
         for partition, replicas in zip(partitions, placements, strict=True):
@@ -491,7 +664,7 @@ class _Draft:
                 self._record_move(partition, _ORDER)
 
     def _best(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
-        """Return the best broker for a replica, by free space, separation, being in sync already, and load."""
+        """Return the best broker for a replica, by free space, separation, being in sync already, load and fullness."""
         sharing, room = self._domains.sharing(others), self._room
         return min(
             targets,
@@ -499,25 +672,30 @@ class _Draft:
                 room[b] < partition.stored,
                 sharing(b),
                 b not in partition.in_sync,
+                self.load[b] if partition.busy else 0.0,
                 self._fullness(b),
             ),
         )
 
     def _fullness(self, broker_id: int) -> float:
-        return self._stored[broker_id] * self._per_byte + self._load.replicas[broker_id] * self._per_replica
+        return self._stored[broker_id] * self._per_byte + self._counts.replicas[broker_id] * self._per_replica
 
     def _move(self, partition: _Partition, source: int, target: int, reason: str) -> None:
-        # The new replica comes last, so that a broker that already has the records leads.
-        self._put(partition, (*(b for b in partition.after if b != source), target))
+        if partition.busy:
+            # The new replica takes over the role, so that no third broker's load changes.
+            self._put(partition, tuple(target if b == source else b for b in partition.after))
+        else:
+            # The new replica comes last, so that a broker that already has the records leads.
+            self._put(partition, (*(b for b in partition.after if b != source), target))
         if target in self._room:
             self._room[target] -= partition.stored
         self._record_move(partition, reason)
 
     def _record_move(self, partition: _Partition, reason: str) -> None:
         if not partition.reason:
-            if len(self.moved) == MOVES_MAX and not self._first:
+            if len(self.moved) == self._max_moves and not self._first:
                 self._forget_returned()
-            if len(self.moved) == MOVES_MAX and not self._first:
+            if len(self.moved) == self._max_moves and not self._first:
                 self._first = {moved: (moved.after, moved.reason) for moved in self.moved}
             partition.reason = reason
             self.moved.append(partition)
@@ -528,13 +706,22 @@ class _Draft:
         self._count(partition, 1)
 
     def _count(self, partition: _Partition, sign: int) -> None:
-        self._load.count(partition.after, sign)
+        self._counts.count(partition.after, sign)
         for broker_id in partition.after:
             self._stored[broker_id] += sign * partition.stored
             self._held[broker_id, partition.topic] += sign
+            if partition.busy:
+                self.load[broker_id] += sign * partition.load_on(broker_id)
 
 
-def _read_partitions(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Partition]:
+def _quantize(load: float) -> float:
+    """Round a load to a binary fraction, so that sums are exact and do not depend on the order of the moves."""
+    return round(load * 2**20) / 2**20
+
+
+def _read_partitions(
+    partition_sets: Iterable[PartitionSet], sizes: Sizes, loads: Loads
+) -> Iterator[_Partition]:
     """Yield the partitions of visible topics in a deterministic order. An unknown size counts as the average."""
     typical = sum(sizes.stored.values()) // max(1, len(sizes.stored))
     for slice_ in sorted(partition_sets, key=lambda s: (s.topic_name, s.slice_index, s.name)):
@@ -544,6 +731,7 @@ def _read_partitions(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> It
             key = slice_.topic_name, number
             stored = sizes.stored.get(key, typical)
             goal = transitions.target_of(state)
+            measured = loads.partitions.get(key)
             yield _Partition(
                 topic=slice_.topic_name,
                 number=number,
@@ -555,5 +743,7 @@ def _read_partitions(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> It
                 copied=sizes.local.get(key, stored),
                 tiered=sizes.tiered.get(key, 0),
                 free=not transitions.is_reassigning(state),
+                load=PartitionLoad(*map(_quantize, measured or ())),
+                busy=measured is not None,
                 overrides_factor=state.overrides_factor,
             )

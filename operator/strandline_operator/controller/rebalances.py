@@ -1,9 +1,9 @@
 """Rebalance objects: creating, planning and executing them. Pure.
 
-A Rebalance empties brokers, spreads partitions over new brokers, or does what a user requested, in this order of
-precedence. Only one runs at a time. Its plan (`planner`) is computed once and never revised, so two controllers that know
-different sizes cannot work against each other. A plan that balances skips partitions that were reassigned after it was
-computed. A plan that empties a broker moves them regardless.
+A Rebalance empties brokers, spreads partitions over new brokers, does what a user requested, or relieves overloaded
+brokers, in this order of precedence. Only one runs at a time. Its plan (`planner`) is computed once and never revised, so
+two controllers that know different sizes cannot work against each other. A plan that balances skips partitions that were
+reassigned after it was computed. A plan that empties a broker moves them regardless.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from strandline_broker.cluster.model import (
     leaving_object,
     new_object,
 )
-from strandline_operator.controller import planner
+from strandline_broker.cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_operator.controller import balancing, planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
@@ -120,12 +121,18 @@ class Rebalances:
                 self._report(rebalance)
         if self._intent is not None and not any(map(self._is_intended, unfinished)):
             self._create(self._intent)
+        elif self._intent is None and balancing.needs_relief(self._world):
+            self._create(frozenset(), {LABEL_CAUSE: CAUSE_OVERLOAD})
         return current
 
     def _reconcile(self, rebalance: Rebalance, current: Rebalance | None) -> Rebalance | None:
         """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
         if _is_automatic(rebalance) and rebalance.leaving and not self._has_current_brokers(rebalance):
             self._end(rebalance, "Cancelled", "the set of brokers to empty has changed")
+        elif rebalance.is_for_overload and self._intent is not None:
+            self._end(rebalance, "Cancelled", "the set of brokers has changed")
+        elif rebalance.is_for_overload and not balancing.is_enabled(self._world):
+            self._end(rebalance, "Cancelled", "spec.rebalance of the Cluster is no longer Continuous")
         elif rebalance.mode is RebalanceMode.CANCEL and not (
             self._is_intended(rebalance) and rebalance.leaving
         ):
@@ -142,7 +149,7 @@ class Rebalances:
         return current
 
     def _is_intended(self, rebalance: Rebalance) -> bool:
-        if self._intent is None or not _is_automatic(rebalance):
+        if self._intent is None or not _is_automatic(rebalance) or rebalance.is_for_overload:
             return False
         return self._has_current_brokers(rebalance) if self._intent else not rebalance.leaving
 
@@ -154,14 +161,18 @@ class Rebalances:
             b >= self._world.cluster.replicas for b in done
         )
 
-    def _create(self, intent: Intent) -> None:
+    def _create(self, intent: Intent, cause: Mapping[str, str] | None = None) -> None:
         automatic = [rebalance for rebalance in self._all if _is_automatic(rebalance)]
         suffixes = (rebalance.name.rpartition("-")[2] for rebalance in automatic)
         number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
         spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
         if intent:
             spec["leavingBrokers"] = sorted(intent)
-        labels = {LABEL_CLUSTER: self._world.cluster_name, LABEL_CREATED_BY: CREATED_BY_OPERATOR}
+        labels = {
+            LABEL_CLUSTER: self._world.cluster_name,
+            LABEL_CREATED_BY: CREATED_BY_OPERATOR,
+            **(cause or {}),
+        }
         name = f"{self._world.cluster_name}-{number}"
         self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
         ended = [rebalance for rebalance in automatic if rebalance.ended]
@@ -261,6 +272,7 @@ class Rebalances:
         if (
             not _is_automatic(rebalance)
             or rebalance.leaving
+            or rebalance.is_for_overload
             or rebalance.status.get("later")
             or state.spread_over is None
         ):
@@ -379,13 +391,12 @@ def make_plan(
     world: World, rebalance: Rebalance, factors: Mapping[UUID, int]
 ) -> tuple[list[StatusWrite], bool]:
     """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
-    emptied = rebalance.leaving | world.emptied
-    brokers = tuple(b for b in world.live if not b.draining and b.broker_id not in emptied)
-    cordoned = world.closed - emptied
-    objective = planner.Objective(brokers, emptied, cordoned, spread=not rebalance.leaving)
+    objective = _objective(world, rebalance)
     served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
     try:
-        result = planner.plan(served, objective, world.sizes, factors)
+        # Uploaded segments can be deleted from a volume, so they must not cause the rejection of a drain.
+        sizes = world.sizes if rebalance.leaving else balancing.measured_sizes(world)
+        result = planner.plan(served, objective, sizes, factors, balancing.measured_loads(world))
     except Exception as error:
         logger.exception("cannot plan Rebalance %s", rebalance.name)
         return [*_failure_writes(rebalance, error, world.now_ms)], True
@@ -403,7 +414,7 @@ def make_plan(
         "estimatedSeconds": _estimate_s(len(result.moves), len(result.moves), result.to_copy),
         "spreadBefore": result.spread_before,
         "spreadAfter": result.spread_after,
-        "brokers": sorted(broker.broker_id for broker in brokers),
+        "brokers": sorted(broker.broker_id for broker in objective.brokers),
         "later": result.later,
         "startTime": format_time(world.now_ms),
         "plan": [
@@ -411,4 +422,27 @@ def make_plan(
             for move, byte_count in zip(result.moves, result.move_bytes, strict=True)
         ],
     }
+    if result.load:
+        columns["load"] = [
+            {"broker": broker_id, "before": round(100 * before), "after": round(100 * after)}
+            for broker_id, (before, after) in result.load.items()
+        ]
     return [*_status_writes(rebalance, columns, world.now_ms)], False
+
+
+def _objective(world: World, rebalance: Rebalance) -> planner.Objective:
+    emptied = rebalance.leaving | world.emptied
+    return planner.Objective(
+        brokers=tuple(b for b in world.live if not b.draining and b.broker_id not in emptied),
+        emptied=emptied,
+        cordoned=world.closed - emptied,
+        spread=not rebalance.leaving,
+        has_new_brokers=has_new_brokers(world),
+        max_moves=balancing.MAX_MOVES if rebalance.is_for_overload else None,
+    )
+
+
+def has_new_brokers(world: World) -> bool:
+    """Return whether a broker accepts replicas and has not been part of an automatic Rebalance."""
+    spread_over = world.state.spread_over if world.state is not None else None
+    return spread_over is not None and any(broker.broker_id not in spread_over for broker in world.usable)

@@ -32,9 +32,16 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Action, Delete, Patch
+from strandline_operator.controller.balancing import hot_partitions
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.reassignments import blocker
-from strandline_operator.controller.rebalances import Intent, Rebalances, Scaling, change_state
+from strandline_operator.controller.rebalances import (
+    Intent,
+    Rebalances,
+    Scaling,
+    change_state,
+    has_new_brokers,
+)
 from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.shared_machines import shared_machines
 from strandline_operator.controller.slices import patch_slice
@@ -84,6 +91,7 @@ def decide_scaling(world: World) -> Scaling:
     intent = _intent(world, assigned)
     current = Rebalances(world, intent, decision).decide()
     decision.problems += shared_machines(world, rebalancing=current is not None)
+    decision.problems += hot_partitions(world)
     decision.problems += _leaving_problems(world, assigned, current)
     return decision
 
@@ -225,12 +233,10 @@ def _drop_deleted_replicas(world: World) -> Iterator[Action]:
 
 def _intent(world: World, assigned: _Assignments) -> Intent | None:
     assert world.cluster is not None
-    assert world.state is not None
     if world.emptied and world.emptied & assigned.by_goals:
         return world.emptied
-    spread_over = world.state.spread_over
-    has_new = spread_over is not None and any(broker.broker_id not in spread_over for broker in world.usable)
-    return frozenset() if has_new and world.cluster.rebalance_automatic and world.gathered else None
+    is_due = world.cluster.rebalance_automatic and world.gathered and has_new_brokers(world)
+    return frozenset() if is_due else None
 
 
 def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance | None) -> Iterator[Problem]:

@@ -1,6 +1,6 @@
-"""Polls the brokers over HTTP for the sizes of topics, which statuses show and plans use.
+"""Polls the brokers over HTTP for the sizes of topics and for their load, which statuses show and plans use.
 
-Sizes change constantly, so brokers do not write them to the store. The poller runs about once a minute and needs no
+Both change constantly, so brokers do not write them to the store. The poller runs about once a minute and needs no
 Kubernetes permission. It skips a broker that does not respond in time.
 """
 
@@ -9,11 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.cluster.model import NO_LEADER, BrokerLease
+from strandline_broker.cluster.cluster_settings import LOAD_WINDOW, setting_or_default
+from strandline_broker.cluster.model import NO_LEADER, BrokerLease, RebalanceMode
+from strandline_broker.cluster.transitions import is_reassigning
+from strandline_operator.controller.load_history import LoadHistory, LoadReport, parse_load_report
 from strandline_operator.controller.topic_sizes import (
     MAX_PROBLEMS,
     SizeReports,
@@ -35,6 +38,7 @@ logger = logging.getLogger(__name__)
 INTERVAL_S: Final = 60.0
 FIRST_S: Final = 5.0
 """The delay before the first round."""
+_MIN_ROUNDS_PER_WINDOW: Final = 5
 _PATH: Final = "/v1/tiers"
 # The free space of a broker that reports none, so that no plan is rejected because of it.
 _UNLIMITED_BYTES: Final = 1 << 62
@@ -61,13 +65,15 @@ class TierPoller:
         self._room: dict[int, int] = {}
         # Brokers whose failure to respond has been logged.
         self._unresponsive: set[int] = set()
+        self._history = LoadHistory()
 
     async def run(self) -> None:
         """Poll until cancelled. Never raises because of a broker."""
         await asyncio.sleep(min(FIRST_S, self._interval_s))
         while True:
             await self.poll()
-            await asyncio.sleep(self._interval_s * self._rng.uniform(0.9, 1.1))
+            interval_s = min(self._interval_s, self._window_s() / _MIN_ROUNDS_PER_WINDOW)
+            await asyncio.sleep(interval_s * self._rng.uniform(0.9, 1.1))
 
     async def poll(self) -> None:
         """Poll every live broker once, and pass the result to the controller."""
@@ -77,7 +83,8 @@ class TierPoller:
             for lease in view.leases.values()
             if view.cluster and self._controller.holds(lease.broker_id)
         ]
-        polled = await asyncio.gather(*map(self._poll_broker, leases))
+        loads: dict[int, LoadReport] = {}
+        polled = await asyncio.gather(*(self._poll_broker(lease, loads) for lease in leases))
         responses = {
             lease.broker_id: one for lease, one in zip(leases, polled, strict=True) if one is not None
         }
@@ -85,12 +92,36 @@ class TierPoller:
         self._sizes = combine(self._sizes, responses, topics)
         self._problems = combine_problems(self._problems, responses, topics)
         self._controller.report_sizes(self._sizes, self._problems, dict(self._room))
+        complete = loads if len(loads) == len(leases) else None
+        self._history.add(complete, self._layout(leases), asyncio.get_running_loop().time(), self._window_s())
+        self._controller.report_measurements(self._history.measurements)
 
-    async def _poll_broker(self, lease: BrokerLease) -> SizeReports | None:
+    def _window_s(self) -> int:
+        cluster = self._controller.view.cluster
+        return setting_or_default(cluster.config if cluster is not None else {}, LOAD_WINDOW)
+
+    def _layout(self, leases: Iterable[BrokerLease]) -> Hashable:
+        """Return a value that changes with every restart and Rebalance, or None while partitions are being moved."""
+        view = self._controller.view
+        executed = [
+            rebalance for rebalance in view.rebalances() if rebalance.mode is not RebalanceMode.DRY_RUN
+        ]
+        slices = (slice_ for sets in self._controller.topics() for slice_ in sets.slices)
+        if any(rebalance.plan and not rebalance.ended for rebalance in executed) or any(
+            is_reassigning(state) for slice_ in slices for state, _ in slice_.groups
+        ):
+            return None
+        processes = frozenset((lease.broker_id, lease.incarnation) for lease in leases)
+        return processes, frozenset(rebalance.uid for rebalance in executed if rebalance.plan)
+
+    async def _poll_broker(self, lease: BrokerLease, loads: dict[int, LoadReport]) -> SizeReports | None:
+        """Return a broker's sizes, and add its load to `loads` if it reports one."""
         try:
             document = await self._fetch(lease, _PATH)
             reports = parse_size_reports(document)
             self._room[lease.broker_id] = int(document.get("roomBytes", _UNLIMITED_BYTES))
+            if (load := parse_load_report(document)) is not None:
+                loads[lease.broker_id] = load
         except (OSError, ValueError) as error:
             if lease.broker_id not in self._unresponsive:
                 self._unresponsive.add(lease.broker_id)

@@ -38,6 +38,7 @@ from strandline_broker.cluster.tenancy import (
 )
 from strandline_broker.cluster.topic_config import is_compacted
 from strandline_operator.controller.health import Health
+from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.planner import Sizes
 from strandline_operator.controller.work_queue import Key
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
@@ -294,6 +295,8 @@ class World:
     tiers: TopicSizes = field(default_factory=dict)
     # The bytes that each broker's volume accepts before producers are throttled, if known.
     room: Mapping[int, int] = field(default_factory=dict)
+    # The load and the volume usage that the brokers have measured.
+    measurements: Measurements = field(default_factory=Measurements)
     # Records that are unavailable until a user restores or discards them.
     tier_problems: TopicProblems = field(default_factory=dict)
     # The brokers' reports of problems, repairs and scrubs.

@@ -16,6 +16,7 @@ from tests.harness.net import idle_clock
 
 from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
 from strandline_operator.controller import broker_http
+from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.tier_poller import TierPoller
 from strandline_operator.controller.topic_sizes import TopicBytes, TopicProblems, TopicSizes
 from strandline_operator.controller.world import TopicSets, group_sets
@@ -66,8 +67,9 @@ class Brokers:
         ]
         self.part = partition_set(*states)
         self.view = SimpleNamespace(
-            cluster=SimpleNamespace(spec={"tiering": {"bucket": "b"}}),
+            cluster=SimpleNamespace(spec={"tiering": {"bucket": "b"}}, config={}),
             leases={},
+            rebalances=list,
         )
         self.figures: list[TopicSizes] = []
         self.poller = TierPoller(
@@ -86,6 +88,9 @@ class Brokers:
         assert not problems
         self.room = room
         self.figures.append(figures)
+
+    def report_measurements(self, measurements: Measurements) -> None:
+        assert measurements == Measurements(), "these brokers report no load"
 
     def answer(self, stored: int, unprotected: int) -> Handler:
         async def handler(_: web.Request) -> web.Response:

@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.placement import Load, assign_replicas
 from strandline_operator.controller import planner
-from strandline_operator.controller.planner import NO_SIZES, Objective, Sizes, plan
+from strandline_operator.controller.planner import NO_SIZES, Loads, Objective, PartitionLoad, Sizes, plan
 
 GIB = 1 << 30
 
@@ -298,3 +298,125 @@ def test_after_a_plan_no_broker_has_one_successor_for_all_that_it_leads() -> Non
     for leader in range(5):
         successions = [after.successions[leader, other] for other in range(5) if other != leader]
         assert max(successions) <= 0.55 * sum(successions), successions
+
+
+# -- load --
+
+
+def loaded(
+    name: str, count: int, leader: float, follower: float, other: Mapping[int, float] | None = None
+) -> Loads:
+    """Return the same load for the first `count` partitions of a topic."""
+    return Loads(
+        {(name, number): PartitionLoad(leader, follower) for number in range(count)}, other or {0: 0.0}
+    )
+
+
+def percent(found: planner.Plan) -> dict[int, tuple[int, ...]]:
+    return {b: tuple(round(100 * load) for load in loads) for b, loads in found.load.items()}
+
+
+def test_busy_leaders_spread_without_copies_and_leader_counts_do_not_undo_it() -> None:
+    sets = [topic("hot", *[(0, 1, 2)] * 6), topic("quiet", *[(1, 2, 0), (2, 0, 1)] * 6)]
+    objective, loads = Objective(brokers(0, 1, 2)), loaded("hot", 6, 0.15, 0.05)
+    assert plan(sets, objective).moves == (), "the counts are even"
+    found = plan(sets, objective, stored(sets, GIB), loads=loads)
+    assert percent(found) == {0: (90, 50), 1: (30, 50), 2: (30, 50)}
+    assert [move.reason for move in found.moves if move.topic == "hot"] == ["spread load"] * 4
+    assert found.to_copy == 0
+    assert plan(carried_out(sets, found.moves), objective, stored(sets, GIB), loads=loads).moves == ()
+
+
+def test_replicas_move_when_leaders_cannot_and_quiet_ones_keep_the_counts_even() -> None:
+    sets = [topic("hot", *[(0,)] * 6), topic("quiet", *[(1,), (2,)] * 6)]
+    found = plan(sets, Objective(brokers(0, 1, 2)), loads=loaded("hot", 6, 0.15, 0))
+    assert percent(found) == {0: (90, 30), 1: (0, 30), 2: (0, 30)}
+    assert set(replicas_of(carried_out(sets, found.moves)).values()) == {6}
+
+
+def test_a_limited_plan_starts_with_the_moves_for_load() -> None:
+    sets = [topic("a-quiet", *[(1,)] * 30), topic("hot", *[(0,)] * 6)]
+    found = plan(sets, Objective(brokers(0, 1, 2), max_moves=4), loads=loaded("hot", 6, 0.15, 0))
+    assert [move.topic for move in found.moves] == ["hot"] * 4
+    assert found.later > 0
+    assert percent(found)[0] == (90, 30)
+
+
+def test_a_hot_partition_stays_and_its_neighbours_leave() -> None:
+    sets = [topic("t", (0, 1), (0, 1), (1, 2), (2, 1))]
+    loads = Loads({("t", 0): PartitionLoad(0.8, 0.2), ("t", 1): PartitionLoad(0.15, 0.0)}, {0: 0.0})
+    found = plan(sets, Objective(brokers(*range(6)), has_new_brokers=True), loads=loads)
+    assert 0 not in {move.partition for move in found.moves}
+    assert percent(found)[0] == (95, 80)
+
+
+@pytest.mark.parametrize(
+    ("name", "replicas", "load", "size", "moves"),
+    [
+        ("t", (0,), 0.04, GIB, True),
+        ("t", (0,), 0.04, 100 * GIB, False),
+        ("t", (0, 1), 0.04, 100 * GIB, True),
+        ("__consumer_offsets", (0, 1), 0.04, 0, False),
+        ("__consumer_offsets", (0, 1), 0.2, 0, True),
+    ],
+)
+def test_a_move_must_be_worth_its_copy_and_the_pause_of_a_coordinator(
+    name: str, replicas: tuple[int, ...], load: float, size: int, moves: bool
+) -> None:
+    sets = [topic(name, replicas), topic("quiet", replicas[::-1] if len(replicas) > 1 else (1,))]
+    found = plan(sets, Objective(brokers(0, 1)), stored(sets, size), loads=loaded(name, 1, load, 0, {0: 0.6}))
+    assert any(move.topic == name for move in found.moves) is moves
+
+
+def test_a_hidden_partition_does_not_move_for_load() -> None:
+    sets = [topic("t", *[(0, 1)] * 4, deleting=True)]
+    assert plan(sets, Objective(brokers(0, 1)), loads=loaded("t", 4, 0.2, 0)).moves == ()
+
+
+def test_new_brokers_get_their_share_of_both_replicas_and_load() -> None:
+    sets = [topic("t", *[(n % 3, (n + 1) % 3, (n + 2) % 3) for n in range(20)])]
+    objective, loads = Objective(brokers(*range(5)), has_new_brokers=True), loaded("t", 20, 0.09, 0.02)
+    found = plan(sets, objective, stored(sets, GIB), loads=loads)
+    assert set(replicas_of(carried_out(sets, found.moves)).values()) == {12}
+    assert {after for _, after in percent(found).values()} == {52}
+
+
+def test_a_drain_spreads_the_load_that_it_moves() -> None:
+    sets = [topic("t", *[(3, 0)] * 6)]
+    objective = Objective(brokers(0, 1, 2), frozenset({3}), spread=False)
+    found = plan(sets, objective, loads=loaded("t", 6, 0.1, 0, {3: 0.0}))
+    assert percent(found) == {0: (0, 20), 1: (0, 20), 2: (0, 20), 3: (60, 0)}
+
+
+@examples(400)
+@given(worlds(), st.data())
+def test_rules_of_every_plan_with_load(
+    world: tuple[list[PartitionSet], Sizes, Objective], data: st.DataObject
+) -> None:
+    sets, sizes, objective = world
+    keys = [(s.topic_name, number) for s in sets for number in range(len(s.partitions))]
+    skewed = st.sampled_from([0.002, 0.01, 0.03, 0.1, 0.25, 0.7])
+    measured = st.builds(lambda load, part: PartitionLoad(load, load * part), skewed, st.floats(0, 1.2))
+    other = {b.broker_id: data.draw(st.sampled_from([0.0, 0.02, 0.4])) for b in objective.brokers}
+    loads = Loads(data.draw(st.dictionaries(st.sampled_from(keys), measured, min_size=len(keys) // 3)), other)
+    first = replace(objective, has_new_brokers=data.draw(st.booleans()))
+    found = plan(sets, first, sizes, loads=loads)
+    assert plan(sets[::-1], replace(first, brokers=first.brokers[::-1]), sizes, loads=loads) == found
+    if found.rejections:
+        return
+    after = carried_out(sets, found.moves)
+    again = plan(after, objective, sizes, loads=loads)
+    assert again.moves == (), "a second plan on the same load is empty"
+    assert all(again.load[b][0] == found.load[b][1] for b in again.load), "the preview is what happens"
+    assert objective.emptied.isdisjoint(+replicas_of(after))
+    known = {b.broker_id: b for b in objective.brokers}
+    takers = known.keys() - objective.cordoned
+    for move in found.moves:
+        assert len(set(move.after)) == len(move.before)
+        assert takers >= set(move.after) - set(move.before)
+        if loads.partitions.get((move.topic, move.partition), PartitionLoad()).leader >= planner.HOT_LOAD:
+            assert not move.reason.startswith("spread"), "only a drain or a shared rack moves a hot partition"
+        for replica in move.after if objective.spread else ():
+            others = [b for b in move.after if b != replica]
+            best = min((together([*others, b], known) for b in takers - set(others)), default=(9, 9))
+            assert together(move.after, known) <= best, "load never costs the separation of racks or machines"

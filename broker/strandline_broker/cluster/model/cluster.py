@@ -40,6 +40,11 @@ class Cluster(DeclaredObject):
     drained: frozenset[int] = frozenset()
 
     @property
+    def rebalance_by_load(self) -> bool:
+        """Whether partitions also move because of the brokers' load (`rebalance: Continuous`)."""
+        return self.spec.get("rebalance") == "Continuous"
+
+    @property
     def flush_replicated(self) -> bool:
         """Whether brokers acknowledge from page cache (`flush: Replicated`)."""
         return self.flush == "Replicated"
@@ -83,7 +88,7 @@ class Cluster(DeclaredObject):
             deletion_policy=spec.get("deletionPolicy", "Retain"),
             spec=spec,
             status=obj.get("status") or {},
-            rebalance_automatic=spec.get("rebalance", "Automatic") == "Automatic",
+            rebalance_automatic=spec.get("rebalance", "Automatic") in ("Automatic", "Continuous"),
             cordoned=frozenset(spec.get("cordonedBrokers") or ()),
             drained=frozenset(spec.get("drainedBrokers") or ()),
         )

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from strandline_broker.cluster.model.objects import DeclaredObject, Object, ObjectMeta
+from strandline_broker.cluster.model.objects import GROUP, DeclaredObject, Object, ObjectMeta
+
+LABEL_CAUSE: Final = f"{GROUP}/cause"
+CAUSE_OVERLOAD: Final = "overload"
 
 
 class Move(NamedTuple):
@@ -68,6 +71,11 @@ class Rebalance(DeclaredObject):
     def ended(self) -> bool:
         """Whether the Rebalance has reached a final state."""
         return bool(self.status.get("completionTime"))
+
+    @property
+    def is_for_overload(self) -> bool:
+        """Whether the operator created the Rebalance because brokers were overloaded."""
+        return self.meta.labels.get(LABEL_CAUSE) == CAUSE_OVERLOAD
 
     @classmethod
     def from_object(cls, obj: Object) -> Rebalance:

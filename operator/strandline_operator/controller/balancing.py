@@ -1,0 +1,89 @@
+"""Balancing by load (`spec.rebalance: Continuous`): when it starts, what its plans know, and what it cannot help. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from strandline_broker.cluster.cluster_settings import LOAD_WINDOW, setting_or_default
+from strandline_broker.cluster.model import RebalanceMode
+from strandline_operator.controller.conditions import Problem, Reason, first_names
+from strandline_operator.controller.planner import HOT_LOAD, NO_LOADS, Loads, Sizes
+from strandline_operator.controller.world import World
+from strandline_operator.validation.quantity import parse_time_ms
+
+MAX_MOVES: Final = 20
+"""The limit for a Rebalance that overload has caused."""
+_PAUSE_WINDOWS: Final = 4
+"""Such a Rebalance starts no sooner than this many windows after the previous one has ended, by default an hour."""
+
+
+def is_enabled(world: World) -> bool:
+    """Return whether the Cluster is balanced by load."""
+    return world.cluster is not None and world.cluster.rebalance_by_load
+
+
+def needs_relief(world: World) -> bool:
+    """Return whether the operator creates a Rebalance for overloaded brokers now."""
+    cluster = world.cluster
+    if cluster is None or not cluster.rebalance_by_load or not world.measurements.overloaded:
+        return False
+    if not world.live_by_id.keys() >= set(range(cluster.replicas)):
+        return False
+    window_ms = 1000 * setting_or_default(cluster.config, LOAD_WINDOW)
+    for rebalance in world.rebalances or ():
+        if rebalance.mode is RebalanceMode.DRY_RUN:
+            continue
+        # After any Rebalance, the finding is outdated until a whole window has been measured.
+        pause_ms = window_ms * (_PAUSE_WINDOWS if rebalance.is_for_overload else 1)
+        if not rebalance.ended or world.now_ms < parse_time_ms(rebalance.status["completionTime"]) + pause_ms:
+            return False
+    return True
+
+
+def measured_loads(world: World) -> Loads:
+    """Return the loads that a plan balances."""
+    if not is_enabled(world):
+        return NO_LOADS
+    names = {sets.topic_id: sets.topic_name for sets in world.sets if not sets.deleting}
+    partitions = {
+        (names[topic_id], number): load
+        for (topic_id, number), load in world.measurements.partitions.items()
+        if topic_id in names
+    }
+    return Loads(partitions, world.measurements.other)
+
+
+def measured_sizes(world: World) -> Sizes:
+    """Return the sizes that a plan balances: what replicas occupy on volumes, instead of their topic's average."""
+    sizes, measurements = world.sizes, world.measurements
+    if not is_enabled(world) or not measurements.typical_bytes:
+        return sizes
+    stored, local = {}, {}
+    for sets in world.sets:
+        for slice_ in () if sets.deleting else sets.slices:
+            for number, state in enumerate(slice_.partitions, slice_.first_partition):
+                key = sets.topic_name, number
+                typical = sum(measurements.typical_bytes.get(b, 0) for b in state.replicas) // max(
+                    1, len(state.replicas)
+                )
+                stored[key] = measurements.largest.get((sets.topic_id, number), typical)
+                local[key] = sizes.local[key] if sizes.tiered.get(key) else stored[key]
+    return replace(sizes, stored=stored, local=local)
+
+
+def hot_partitions(world: World) -> Iterator[Problem]:
+    """Yield HotPartition if single partitions overload their leaders."""
+    names = sorted(
+        f"{sets.topic_name}-{number}"
+        for topic_id, number in world.measurements.hot
+        if (sets := world.inventory.by_id.get(topic_id)) is not None and not sets.deleting
+    )
+    if names:
+        subject = f"partition {names[0]} uses" if len(names) == 1 else f"each of {first_names(names)} uses"
+        message = (
+            f"{subject} over {100 * HOT_LOAD:.0f} % of a broker, so neither moves nor more brokers help: add partitions to "
+            "the topic, or spread its keys more evenly"
+        )
+        yield Problem(Reason.HOT_PARTITION, message, ready=True, note=True)
