@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import kubernetes
-from e2e import documented, operators
+from e2e import documented, metrics_adapter, operators
 from e2e.environment import CHART, ROOT
 from e2e.kube import Kube, wait_for
 from e2e.names import DEPLOYMENT, SYSTEM, TEST_NAMESPACES
@@ -45,6 +45,8 @@ def reset(kube: Kube) -> None:
         assert not others, (
             f"the tests delete Strandline's CRDs, but {others} use them; use another Kubernetes cluster"
         )
+    # An API without a server would block the deletion of namespaces.
+    kube.kubectl("delete", "apiservices.apiregistration.k8s.io", "--selector", metrics_adapter.LABEL)
     clean_up(kube, SYSTEM, *TEST_NAMESPACES)
     remove_namespace(kube, SYSTEM)
     # An installation from manifests/install.yaml leaves these behind, and Helm does not adopt them.

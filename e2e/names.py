@@ -6,6 +6,7 @@ SYSTEM = "strandline-system"
 DEPLOYMENT = "strandline-operator"
 # The tests delete these namespaces. The last three are those of the docs and examples.
 TEST_NAMESPACES = (
+    "strandline-autoscaling",
     "strandline-e2e",
     "strandline-gateway",
     "strandline-mistakes",

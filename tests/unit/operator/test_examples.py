@@ -95,3 +95,16 @@ def test_the_image_of_the_server_is_named_in_one_place() -> None:
     }
     assert used == {image["name"]}
     assert set(kustomization["resources"]) == {"s3-server.yaml", "cluster.yaml"}
+
+
+def test_both_autoscalers_keep_the_replication_factor_and_take_slow_steps() -> None:
+    folder = EXAMPLES / "autoscaling"
+    cluster, topic = documents(folder / "cluster.yaml")
+    hpa, keda = (documents(folder / name)[0]["spec"] for name in ("hpa.yaml", "keda.yaml"))
+    target = {"apiVersion": cluster["apiVersion"], "kind": "Cluster", "name": cluster["metadata"]["name"]}
+    assert hpa["scaleTargetRef"] == keda["scaleTargetRef"] == target
+    assert "replicas" not in cluster["spec"]
+    assert hpa["minReplicas"] == keda["minReplicaCount"] == topic["spec"]["replicas"]
+    assert hpa["behavior"] == keda["advanced"]["horizontalPodAutoscalerConfig"]["behavior"]
+    assert hpa["behavior"]["scaleUp"]["policies"] == [{"type": "Pods", "value": 1, "periodSeconds": 600}]
+    assert [metric["pods"]["target"]["type"] for metric in hpa["metrics"]] == ["AverageValue"]
