@@ -179,7 +179,8 @@ async def _run_broker(
     logger.info("broker %d is running", config.broker_id)
     await preparation.begin()
     broker.tasks.keep(broker.loop_delay.run)
-    broker.tasks.every(reclaimer.CHECK_INTERVAL_S, reclaimer.Reclaimer(broker.view).reclaim_memory)
+    memory = reclaimer.Reclaimer(broker.view, lambda: broker.logs.copy_count)
+    broker.tasks.every(reclaimer.CHECK_INTERVAL_S, memory.reclaim_memory)
     await ending
     if preparation.http is not None:
         await preparation.http.stop()

@@ -1,8 +1,14 @@
-"""Frees the memory that purged topics leave behind. Only `run` uses this, because it affects the whole process.
+"""Keeps replicas out of garbage collections, and frees the memory that purged topics leave behind.
+
+Only `run` uses this, because it affects the whole process.
 
 A closed replica is a reference cycle of about 150 objects. Python frees an old cycle only in a full collection, which is
 hours away at the broker's collection threshold. The caches that are keyed by names and ids are sized for a large cluster,
 so in a small one they keep the entries of deleted topics and groups for as long.
+
+A full collection would scan all open replicas, which blocks the event loop for too long if there are thousands. They are
+therefore frozen whenever their number reaches a new high. A frozen cycle is not freed until the next reclamation, so
+freezing only at a new high limits that memory.
 """
 
 from __future__ import annotations
@@ -14,6 +20,7 @@ from strandline_broker.cluster import internal_topics, json_patch
 from strandline_broker.wire import primitives, produce
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from uuid import UUID
 
     from strandline_broker.cluster.view import ClusterView
@@ -22,18 +29,31 @@ CHECK_INTERVAL_S: Final = 10.0
 MIN_PURGED_TOPICS: Final = 32
 _PARTITIONS_PER_PURGED_TOPIC: Final = 4
 """A full collection pauses the broker in proportion to its partitions, so a larger cluster waits for more purges."""
+MAX_UNFROZEN_REPLICAS: Final = 50
 
 
 class Reclaimer:
     """Clears the caches and runs a full collection once enough topics have been purged."""
 
-    def __init__(self, view: ClusterView) -> None:
+    def __init__(self, view: ClusterView, count_replicas: Callable[[], int]) -> None:
         self._view = view
+        self._count_replicas = count_replicas
+        self._frozen_replicas = 0
+        """The number of replicas at the last freeze."""
         self._reclaimed_ids: frozenset[UUID] = view.purged_ids
         """The topics that were already purged at the last collection."""
 
     async def reclaim_memory(self) -> None:
-        """Reclaim the memory of purged topics if that is worth the pause. Call this every `CHECK_INTERVAL_S`."""
+        """Reclaim memory if that is worth the pause, and freeze new replicas. Call this every `CHECK_INTERVAL_S`."""
+        self._free_purged()
+        if self._count_replicas() > self._frozen_replicas + MAX_UNFROZEN_REPLICAS:
+            self._freeze()
+
+    def _freeze(self) -> None:
+        self._frozen_replicas = self._count_replicas()
+        gc.freeze()
+
+    def _free_purged(self) -> None:
         purged = len(self._view.purged_ids - self._reclaimed_ids)
         if purged < MIN_PURGED_TOPICS:
             return
@@ -46,4 +66,9 @@ class Reclaimer:
         internal_topics.partition_for.cache_clear()
         internal_topics.share_partition_for.cache_clear()
         json_patch.parse.cache_clear()
-        gc.collect()
+        if self._frozen_replicas:
+            gc.unfreeze()
+            gc.collect()
+            self._freeze()
+        else:
+            gc.collect()

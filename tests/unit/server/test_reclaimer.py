@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
+from functools import partial
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -12,7 +13,7 @@ import pytest
 
 from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.seams.collector import gc_disabled
-from strandline_broker.server.reclaimer import MIN_PURGED_TOPICS, Reclaimer
+from strandline_broker.server.reclaimer import MAX_UNFROZEN_REPLICAS, MIN_PURGED_TOPICS, Reclaimer
 from strandline_broker.wire.primitives import encode_compact_string
 
 
@@ -32,7 +33,7 @@ def ids(count):
 def test_cycles_and_cached_names_are_freed_once_enough_topics_are_purged(partitions, purged, is_freed):
     sets = [SimpleNamespace(partitions=range(partitions))]
     view = SimpleNamespace(purged_ids=ids(500), partition_sets=lambda: sets)
-    reclaimer = Reclaimer(view)
+    reclaimer = Reclaimer(view, lambda: 0)
     view.purged_ids = ids(500 + purged)
     for expected in (is_freed, False):  # the same purges do not cause a second collection
         with gc_disabled():
@@ -46,3 +47,19 @@ def test_cycles_and_cached_names_are_freed_once_enough_topics_are_purged(partiti
             assert (reference() is None) == expected
         assert (encode_compact_string("deleted-topic") is not encoded) == expected
         assert (partition_for.cache_info().currsize == 0) == expected
+
+
+def test_replicas_are_frozen_at_each_new_high_and_thawed_for_a_reclamation(monkeypatch):
+    calls, replicas = [], 0
+    fake = SimpleNamespace(
+        **{name: partial(calls.append, name) for name in ("freeze", "unfreeze", "collect")}
+    )
+    monkeypatch.setattr("strandline_broker.server.reclaimer.gc", fake)
+    view = SimpleNamespace(purged_ids=ids(0), partition_sets=list)
+    reclaimer = Reclaimer(view, lambda: replicas)
+    for replicas, freezes in ((MAX_UNFROZEN_REPLICAS, 0), (1000, 1), (10, 1), (1000, 1), (2000, 2)):
+        asyncio.run(reclaimer.reclaim_memory())
+        assert calls == ["freeze"] * freezes, replicas
+    view.purged_ids = ids(MIN_PURGED_TOPICS)
+    asyncio.run(reclaimer.reclaim_memory())
+    assert calls[2:] == ["unfreeze", "collect", "freeze"]
