@@ -1,16 +1,20 @@
-"""Measures the API server's CPU time for each write of the cluster store and for each watch event.
+"""Measures what the cluster store costs a real API server.
 
-    python -m e2e.lab.with_server kubernetes python -m benchmarks.api_server
+    python -m e2e.lab.with_server kubernetes python -m benchmarks.api_server [--brokers 100 --partitions 100000]
 
-The benchmark creates PartitionSets of ten partitions and then changes their ISRs, with no watchers and with many. The CPU
-time is the sum of kube-apiserver and etcd.
+With `--brokers`, the benchmark runs a whole cluster (`benchmarks.fleet`). Otherwise it measures single writes and watch
+events: it creates PartitionSets of ten partitions and then changes their ISRs, with no watchers and with many. The server's
+CPU time is the sum of kube-apiserver and etcd.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
+import logging
 import os
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
@@ -18,7 +22,7 @@ from uuid import UUID
 
 from tests.kubernetes import api
 
-from benchmarks import processes
+from benchmarks.fleet import Run, server_cpu_s
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import PARTITION_SET, BrokerIdentity, PartitionSet, new_partition_set
 from strandline_broker.cluster.patches import patch_partitions
@@ -32,12 +36,6 @@ OBJECTS = 100
 PARTITIONS = 10
 WATCHES = (0, 20)
 _AT_ONCE = 4
-
-
-def _server_cpu_s() -> float:
-    """Return the CPU seconds of the servers that `with_server` started beside this process."""
-    own = set(processes.tree(os.getpid()))
-    return processes.cpu_s([pid for pid in processes.tree(os.getppid())[1:] if pid not in own])
 
 
 async def _patiently(ask: Callable[[], Awaitable[T]]) -> T:
@@ -98,14 +96,14 @@ async def measure(kubeconfig: str, watches: int) -> tuple[float, float]:
 
     async def cost(writing: Awaitable[None], events: int) -> float:
         """Return the CPU milliseconds per write, including its delivery to all watchers."""
-        before, began = _server_cpu_s(), time.monotonic()
+        before, began = server_cpu_s(), time.monotonic()
         await writing
         while any(count < events for count in seen):  # noqa: ASYNC110 - nothing else waits
             await asyncio.sleep(0.05)
-        used, seconds = _server_cpu_s() - before, time.monotonic() - began
-        before, began = _server_cpu_s(), time.monotonic()
+        used, seconds = server_cpu_s() - before, time.monotonic() - began
+        before, began = server_cpu_s(), time.monotonic()
         await asyncio.sleep(5)
-        idle = (_server_cpu_s() - before) / (time.monotonic() - began)
+        idle = (server_cpu_s() - before) / (time.monotonic() - began)
         return 1000 * (used - idle * seconds) / OBJECTS
 
     created = await cost(_each(range(OBJECTS), create), OBJECTS)
@@ -121,12 +119,44 @@ async def measure(kubeconfig: str, watches: int) -> tuple[float, float]:
     return created, patched
 
 
-async def main() -> None:
-    """Print a table."""
+async def main() -> str | None:
+    """Print a table, and return what went wrong, if anything."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--brokers", type=int, help="the number of simulated brokers")
+    parser.add_argument(
+        "--partitions", type=int, default=100_000, help="in topics of 100, with three replicas"
+    )
+    parser.add_argument(
+        "--idle", type=float, default=60, metavar="SECONDS", help="the length of the idle phase"
+    )
+    parser.add_argument(
+        "--limit", type=float, default=900, metavar="SECONDS", help="the longest time for a phase"
+    )
+    parser.add_argument(
+        "--listing", type=int, help="the brokers that list all slices when they start; default: all"
+    )
+    options = parser.parse_args()
+    logging.basicConfig(level=logging.ERROR)
     kubeconfig = os.environ["KUBECONFIG"]
     client = api.open_api(kubeconfig)
     await _patiently(lambda: api.install_definitions(client))
-    await client.close()
+    if options.brokers is None:
+        await client.close()
+        await _measure_writes(kubeconfig)
+        return None
+    namespace = await _patiently(lambda: api.create_namespace(client))
+    run = Run(kubeconfig, namespace, options.brokers, options.limit)
+    try:
+        await run.run(options.partitions, options.listing or options.brokers, options.idle)
+    finally:
+        await api.delete_namespace(client, namespace)
+        await client.close()
+    return "; ".join(run.problems) or None
+
+
+async def _measure_writes(kubeconfig: str) -> None:
     print("| watches | CPU ms of a creation | CPU ms of a patch |\n|---|---|---|", flush=True)
     rows = {}
     for watches in WATCHES:
@@ -137,4 +167,4 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    sys.exit(asyncio.run(main()))
