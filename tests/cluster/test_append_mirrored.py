@@ -19,12 +19,13 @@ from tests.harness.mirrored import (
     write_marker,
 )
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.tenants import account, tenant_site
 from tests.harness.trio import TOPIC, ask, patch_spec, trio
 from tests.harness.txn.cluster import Producer, delete, leader_of, request, undelete
 
 from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.errors import ErrorCode
-from strandline_broker.log.mirrored import MAX_APPEND_OFFSETS
+from strandline_broker.log.mirrored import MAX_APPEND_OFFSETS, MAX_BATCHES
 from strandline_broker.log.verify import verify_segment
 from strandline_broker.replica.transaction_watch import TransactionWatch
 from strandline_broker.security.acl import Operation
@@ -88,6 +89,19 @@ def test_an_empty_log_starts_at_the_sources_log_start_even_inside_a_distant_batc
             await copy(three, step.log_end, first, start=base + 1)
             await until(lambda: {three.partition(n).log_start_offset for n in three.brokers} == {base + 1})
             assert await read_leader(three, base + 1) == [(base + 1, b"kept")]
+
+    run(scenario())
+
+
+def test_many_batches_are_written_in_steps(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader = await create_following(three, replicas=1)
+            log, count = leader.replicas.find(TOPIC, 0).log, MAX_BATCHES + 1
+            batches = [data(offset, b"x") for offset in range(2 * count)]
+            rejected = await append(three, 0, *batches[:count], data(0, b"repeated offset"))
+            assert (rejected.error_code, rejected.log_end) == (ErrorCode.INVALID_RECORD, MAX_BATCHES)
+            assert (await copy(three, log.end_offset, *batches[MAX_BATCHES:])).high_watermark == 2 * count
 
     run(scenario())
 
@@ -244,3 +258,21 @@ def test_an_append_needs_both_permissions_obeys_the_quota_and_is_audited_once(tm
     assert [line["operation"] for line in lines if line["result"] == "denied"] == ["Write", "AlterConfigs"]
     (line,) = (line for line in lines if line["operation"] == "AppendMirrored")
     assert (line["resource"]["name"], line["details"]) == (TOPIC, {"source": SOURCE})
+
+
+def test_a_tenant_copies_only_into_its_own_topics_and_within_its_limits(tmp_path):
+    async def scenario():
+        limits = {"producerByteRate": 1000, "retentionMs": 5000}
+        async with tenant_site(tmp_path, {"namespace": "shop", "limits": limits}, "billing") as site:
+            for namespace in ("shop", "billing"):
+                site.user(namespace)
+                site.topic(namespace, f"{namespace}.copy", config={"mirror.source": SOURCE})
+            await site.settle()
+            assert site.served("shop.copy").config["retention.ms"] == "5000"
+            client = await site.client(account("shop"))
+            denied = await send(client, site.node, 0, data(0, b"x"), topic="billing.copy")
+            assert denied.results[0].error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            own = await send(client, site.node, 0, data(0, bytes(50_000)), topic="shop.copy")
+            assert (own.results[0].error_code, own.throttle_time_ms > 1000) == (ErrorCode.NONE, True)
+
+    run(scenario())

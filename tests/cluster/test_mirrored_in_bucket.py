@@ -18,11 +18,13 @@ from tests.harness.mirrored import (
     send,
 )
 from tests.harness.points.cluster import source
+from tests.harness.raw_client import FETCH_V, fetch, row, values
 from tests.harness.trio import TOPIC, patch_spec
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_tiered.verify import Verifier
 
@@ -91,29 +93,32 @@ def test_a_restore_leaves_a_transaction_to_the_source_or_ends_it_as_the_bucket_s
         async with source(tmp_path) as cluster:
             await cluster.create(TOPIC, config=FOLLOWING | SEGMENTS)
             await cluster.three.in_sync(3)
-            value, end = b"v" * 300, marker(1, commit=commit)
-            await copy(cluster.three, 0, in_transaction(0, value))
+            value, end = b"v" * 220, marker(2, commit=commit)
+            await copy(cluster.three, 0, data(0, b"plain"), in_transaction(1, value))
             point = await cluster.take_point()
             assert list(point.uncovered.values()) == ["copied by a mirror"]
-            await copy(cluster.three, 1, end)
-            await uploaded(cluster, 1)
+            await copy(cluster.three, 2, end)
+            await uploaded(cluster, 2)
             async with restored(tmp_path, cluster) as place:
                 broker, partition, client = await serving(place)
                 assert "copied by a mirror" in place.status["point"]["uncovered"][0]
                 await patch_spec(place.store, "Topic", TOPIC, "config", {"retention.ms": "-1"})
                 await asyncio.sleep(3)
-                assert (partition.log.end_offset, partition.last_stable_offset) == (1, 0)
+                assert (partition.log.end_offset, partition.last_stable_offset) == (2, 1)
+                for offset, expected in ((0, [(0, b"plain")]), (1, [])):
+                    body = fetch(TOPIC, {0: offset}, max_wait_ms=500) | {"isolation_level": 1}
+                    assert values(row(await client.ask(ApiKey.FETCH, FETCH_V, body))) == expected
                 assert partition.log.config.is_following
                 if is_promoted:
                     assert not (await alter(client, {"mirror.promoted": "true"})).error_code
                     # A mirror of this topic could not tell this producer from the copied one.
-                    with pytest.raises(Exception, match="copied transaction has not ended"):
+                    with pytest.raises(KafkaError, match="copied transaction has not ended"):
                         partition.verify(7, 0, 0)
-                    await until(lambda: partition.last_stable_offset == 2)
+                    await until(lambda: partition.last_stable_offset == 3)
                 else:
-                    assert not (await send(client, broker, 1, end)).results[0].error_code
-                assert await read(client) == ([(0, value)] if commit else [])
-                assert bool(partition.log.aborted_transactions(0, 2)) is not commit
+                    assert not (await send(client, broker, 2, end)).results[0].error_code
+                assert await read(client, 1) == ([(1, value)] if commit else [])
+                assert bool(partition.log.aborted_transactions(0, 3)) is not commit
 
     run(scenario())
 

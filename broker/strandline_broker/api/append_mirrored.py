@@ -59,22 +59,24 @@ class _Append:
     """One partition of a request, and the `replica.partition.AppendWaiter` of its batches."""
 
     def __init__(self, request: MirroredAppend) -> None:
-        self.acks = -1
+        self.acks = 0
+        """Becomes -1 with the last batches, whose commit implies that of the others."""
         self.waits_below_min_isr = False
         self.request = request
         self.partition: Partition | None = None
         self.error: KafkaError | None = None
         self.committed: asyncio.Future[None] | None = None
-        """Set once the batches are written. It completes when they are committed or have failed."""
+        """Set once the last batches are written. It completes when they are committed or have failed."""
+        self.has_written = False
         self.log_start = 0
         """The log start offset to set after the commit, if these are the partition's first batches."""
 
     def partition_done(self, row: ProduceResult) -> None:
         """Record the outcome of the replication."""
-        assert self.committed is not None, "the batches were written"
         if row.error_code:
             self.error = KafkaError(ErrorCode(row.error_code))
-        self.committed.set_result(None)
+        if self.committed is not None:
+            self.committed.set_result(None)
 
     def result(self) -> MirroredResult:
         """Return the row of the response."""
@@ -171,7 +173,7 @@ class AppendMirroredHandler:
                 await self._append(append, append.partition)
             except KafkaError as error:
                 append.error = error
-            if append.committed is not None:
+            if append.has_written:
                 self._audit(connection.actor._replace(client_id=header.client_id), append)
             if now() >= slice_end:
                 await asyncio.sleep(0)
@@ -194,30 +196,48 @@ class AppendMirroredHandler:
         return self._replicas.partition(request.topic_id, request.partition)
 
     async def _append(self, append: _Append, partition: Partition) -> None:
-        """Validate and write the batches of one partition. Raises KafkaError."""
+        """Validate and write the batches of one partition, a limited number at a time. Raises KafkaError."""
         request, log = append.request, partition.log
         _check_target(partition, request)
         if request.expected_end == QUERY:
             return
         if request.records and self._pressure.is_rejecting:
             raise self._pressure.reject_batch()
-        batches = mirrored.validate_batches(memoryview(request.records), request.expected_end, log.config)
-        if batches and log.config.compact:
-            await in_thread(partial(mirrored.validate_records, batches, log.config))
-            _check_target(partition, request)
-        mirrored.check_open_transactions(log, batches)
-        end_offset = batches[-1].header.next_offset if batches else request.expected_end
         if mirrored.has_no_copied_batch(log):
             append.log_start = request.source_log_start
-            end_offset = max(end_offset, request.source_log_start)
-        records = mirrored.join_batches(batches, request.expected_end, end_offset, partition.leader_epoch)
+        rest = memoryview(request.records)
+        while True:
+            batches = mirrored.validate_batches(rest, request.expected_end, log.config)
+            rest = rest[sum(header.size for header, _ in batches) :]
+            if batches and log.config.compact:
+                await in_thread(partial(mirrored.validate_records, batches, log.config))
+                _check_target(partition, request)
+            self._write(append, partition, batches, is_last=not rest)
+            if not rest:
+                return
+            request = request._replace(expected_end=log.end_offset)
+            await asyncio.sleep(0)
+            _check_target(partition, request)
+
+    def _write(
+        self, append: _Append, partition: Partition, batches: list[mirrored.MirroredBatch], *, is_last: bool
+    ) -> None:
+        """Append validated batches. The response waits for the commit of the last ones. Raises KafkaError."""
+        log = partition.log
+        mirrored.check_open_transactions(log, batches)
+        end_offset = batches[-1].header.next_offset if batches else log.end_offset
+        end_offset = max(end_offset, append.log_start if is_last else 0)
+        records = mirrored.join_batches(batches, log.end_offset, end_offset, partition.leader_epoch)
         partition.append_mirrored(append, new_result(partition.index), records, self._broker.clock.now_ms())
-        append.committed = asyncio.get_running_loop().create_future()
-        if log.end_offset < end_offset:
-            text = f"the gap is too long for one append; continue from offset {log.end_offset}"
-            append.error = KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, text)
+        append.has_written = True
+        is_complete = log.end_offset == end_offset
+        if is_last or not is_complete:
+            append.acks, append.committed = -1, asyncio.get_running_loop().create_future()
         if partition.commit():
             log.sync_soon()
+        if not is_complete:
+            text = f"the gap is too long for one append; continue from offset {log.end_offset}"
+            raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, text)
 
     def _finish(self, append: _Append, partition: Partition) -> None:
         """Fail an append that has timed out, or set the first log start offset."""

@@ -45,6 +45,8 @@ MAX_GAP: Final = 1 << 44
 """Most offsets that a batch may skip. Every 2**31 of them cost a segment."""
 MAX_APPEND_OFFSETS: Final = 16 * FILLER_OFFSETS
 """Most offsets that one append adds to a log, which limits the segments that it creates."""
+MAX_BATCHES: Final = 500
+"""Most batches that are validated and written without yielding to other clients."""
 MAX_OPEN_TRANSACTIONS: Final = 10_000
 """Limit for one partition. No coordinator limits copied transactions, and their producers cannot be evicted."""
 _MAX_CONTROL_BYTES: Final = 1 << 10
@@ -59,10 +61,10 @@ class MirroredBatch(NamedTuple):
 
 
 def validate_batches(records: memoryview, first_offset: int, config: LogConfig) -> list[MirroredBatch]:
-    """Validate whole batches from `first_offset` on, and set `MIRRORED_PRODUCER_BIT` in place. Raises KafkaError."""
-    batches = []
+    """Validate the first `MAX_BATCHES` batches, and set `MIRRORED_PRODUCER_BIT` in place. Raises KafkaError."""
+    batches: list[MirroredBatch] = []
     position, next_offset = 0, first_offset
-    while position < len(records):
+    while position < len(records) and len(batches) < MAX_BATCHES:
         header = _header_at(records, position)
         data = records[position : position + header.size]
         check_batch_limits(header, config)

@@ -27,6 +27,7 @@ from strandline_broker.api.outcomes import Failures
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
+from strandline_broker.wire.batch import iter_batches
 from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
 
 if TYPE_CHECKING:
@@ -445,11 +446,17 @@ class FetchHandler:
         (left, is_first), offset = room, target.fetch_offset
         committed = request.isolation_level == _READ_COMMITTED
         if partition.tier is not None and partition.tier.holds(offset):
+            # A restored mirror has an open transaction in the bucket until the marker is copied again.
+            end = partition.last_stable_offset if committed and partition.log.config.mirror_source else None
+            if end is not None and offset >= end:
+                return NO_RECORDS, []
             read = self._read_remote(
                 partition, target, request, reads, None if is_first else left, final=final
             )
             if read is not None and read.data is not None:
                 aborted = [(txn.producer_id, txn.first_offset) for txn in read.aborted]
+                if end is not None and end < partition.log.start_offset:
+                    return _below(read.data, end), aborted
                 return read.data, aborted if committed else None
         elif left > 0:
             max_bytes = min(left, target.max_bytes)
@@ -544,6 +551,12 @@ class FetchHandler:
             ):
                 best, best_end = broker_id, follower.log_end
         return best
+
+
+def _below(records: bytes | memoryview, end_offset: int) -> memoryview:
+    """Return the batches that begin below an offset."""
+    later = (position for position, header in iter_batches(records) if header.base_offset >= end_offset)
+    return memoryview(records)[: next(later, len(records))]
 
 
 def _redirect_row(partition: Partition, target: FetchTarget, replica: int) -> Row:

@@ -2,7 +2,8 @@
 
 Differences from Kafka: the broker validates the records inside a batch only if the topic's settings require it (compaction,
 `compression.type`, timestamp limits). No client may write to internal topics; Kafka allows the client id `__admin_client`.
-A request for a partition that this broker is about to lead waits until it does.
+A request for a partition that this broker is about to lead waits until it does. A topic that follows a mirror's source
+is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
 
 Version notes: v10 adds the current leader to errors (KIP-951); v11 TRANSACTION_ABORTABLE; from v12 the broker, not the
 client, adds partitions to transactions (KIP-890); v13 names topics by id only.
