@@ -169,7 +169,7 @@ tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, ever
 SEEDS ?= 0:200
 MODE ?= replication
 .PHONY: simulate
-simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions or combined
+simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined or mirrors
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
 
 COMMIT ?= 863d7dfb

@@ -31,6 +31,7 @@ SEEDS = {
     "tiering": search.seeds(4, in_slice=1),
     "scaling": search.seeds(6, in_slice=1),
     "transactions": search.seeds(2, in_slice=1),
+    "mirrors": search.seeds(24, in_slice=1),
     "combined": search.seeds(24, in_slice=1),
 }
 # For each mode without `EXAMPLES`, a number of seeds and the counts that these first seeds must exceed together.

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined
+from tests.simulation.mirroring.schedule import MIRROR_SEEDS, draw_mirrors
 from tests.simulation.scaling_schedule import SCALING_SEEDS, draw_scaling
 from tests.simulation.schedule import Schedule, draw
 from tests.simulation.tiering_schedule import TIERING_SEEDS, draw_tiering
@@ -29,6 +30,9 @@ MODES = {
     "transactions": Mode(TRANSACTION_SEEDS, draw_transactions, "clients write and copy transactions"),
     "combined": Mode(
         COMBINED_SEEDS, draw_combined, "compaction, transactions, tiering, moves and topic deletion at once"
+    ),
+    "mirrors": Mode(
+        MIRROR_SEEDS, draw_mirrors, "a copier mirrors one cluster into another, which is promoted"
     ),
 }
 

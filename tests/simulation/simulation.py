@@ -39,6 +39,8 @@ from tests.simulation.loop import (
     no_collections,
     simulate,
 )
+from tests.simulation.mirroring.scenario import MirrorScenario
+from tests.simulation.mirroring.schedule import MirrorSchedule
 from tests.simulation.probes import Probes, read_batches
 from tests.simulation.producer import CarelessProducer, IdempotentProducer, Lane, UncleanWriter
 from tests.simulation.schedule import BROKERS, Schedule
@@ -90,7 +92,8 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
     errors = LoggedErrors(journal)
     logging.root.addHandler(errors)
     try:
-        simulate(simulation.run, loop)
+        is_mirror = isinstance(schedule, MirrorSchedule)
+        simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
         if simulation.combined is not None:
             simulation.combined.check_afterwards()
     except Halted:

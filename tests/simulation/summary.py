@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.simulation.batch import COUNTED_FAULTS, Result
 from tests.simulation.combined.mode import COMBINED_COUNTS
+from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
 
 _SHOWN = (
     "records sent", "records acked", "records in the logs", "commits", "group joins", "elections",
@@ -73,7 +74,9 @@ class Summary:
         if self.counts["bucket list"]:
             shown = (f"{name} {self.counts[count]:,}" for name, count in _TIERING.items())
             yield "tiering: " + ", ".join(shown)
-        if self.counts["replicas replayed"]:
+        if self.counts["batches copied"]:
+            yield "mirrors: " + ", ".join(f"{name} {self.counts[name]:,}" for name in MIRROR_COUNTS)
+        elif self.counts["replicas replayed"]:
             yield "combined: " + ", ".join(f"{name} {self.counts[name]:,}" for name in COMBINED_COUNTS)
         elif self.counts["clients with a transactional id"]:
             yield ", ".join(f"{name} {self.counts[name]:,}" for name in _TRANSACTIONS)
