@@ -14,7 +14,7 @@ from tests.harness.operator.kopf_app.scaling_stage import (
     staged,
 )
 from tests.harness.operator.kopf_app.suspending import suspend, until, wake
-from tests.harness.search import sample
+from tests.harness.search import FULL, sample
 
 from strandline_broker.cluster.transitions import is_reassigning
 
@@ -46,9 +46,7 @@ def test_stale_writes_of_another_operator_remove_no_broker(write: int) -> None:
     staged(scenario, pause_at=write)
 
 
-@pytest.mark.parametrize(
-    ("write", "how"), sample(product(range(20, 50), ("kill_at", "pause_at")), in_slice=1)
-)
+@pytest.mark.parametrize(("write", "how"), list(product(range(20, 50), ("kill_at", "pause_at"))))
 def test_a_scale_down_continues_after_a_suspension(write: int, how: str) -> None:
     """A paused operator resumes after the wake. Its stale writes must not stop the brokers again."""
 
@@ -63,3 +61,7 @@ def test_a_scale_down_continues_after_a_suspension(write: int, how: str) -> None
         return stage.places
 
     assert staged(scenario, **{how: write}) in ([5, 0, 5, 3], [5, 0, 5, 4, 3])
+
+
+# Every case runs a whole scale-down, which is too slow for the slice.
+test_a_scale_down_continues_after_a_suspension.__test__ = FULL
