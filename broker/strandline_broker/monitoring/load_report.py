@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 MAX_REPLICAS: Final = 200
 """The length limit of each list of replicas."""
-# Rough CPU costs, from the request and throughput figures of docs/benchmarks.md.
+# Rough CPU costs, from the results for requests and throughput in docs/benchmarks.md.
 _TRANSFER_S: Final = 100e-6
 _BYTE_S: Final = 2e-9
 # A replica is charged at most this multiple of its estimate. Load with another cause, such as TLS handshakes, therefore
