@@ -17,6 +17,7 @@ import urllib.request
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
+from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -56,9 +57,12 @@ class Rates:
 
     def scrape_until(self, stopped: threading.Event) -> None:
         """Scrape all pods periodically. A pod that does not respond has no rate."""
-        while not stopped.wait(_SCRAPE_INTERVAL_S):
-            rates = {pod: self._scrape(pod, url) for pod, url in self._targets().items()}
-            self.latest = {pod: rate for pod, rate in rates.items() if rate is not None}
+        try:
+            while not stopped.wait(_SCRAPE_INTERVAL_S):
+                rates = {pod: self._scrape(pod, url) for pod, url in self._targets().items()}
+                self.latest = {pod: rate for pod, rate in rates.items() if rate is not None}
+        finally:
+            self.latest = {}  # Outdated rates must not be served.
 
     def _scrape(self, pod: str, url: str) -> float | None:
         try:
@@ -66,7 +70,7 @@ class Rates:
                 url, timeout=10
             ) as response:
                 lines = response.read().decode().splitlines()
-        except OSError:
+        except (OSError, HTTPException):
             return None
         (busy_s,) = (float(line.removeprefix(_COUNTER)) for line in lines if line.startswith(_COUNTER))
         samples, now = self._samples[pod], time.monotonic()

@@ -64,7 +64,8 @@ def elastic(operator: Kube) -> Iterator[Demo]:
 def autoscaler() -> dict[str, Any]:
     hpa: dict[str, Any] = yaml.safe_load((EXAMPLE / "hpa.yaml").read_text())
     hpa["spec"]["maxReplicas"] = MORE
-    for direction, window_s, period_s in (("scaleUp", 15, 45), ("scaleDown", 30, 25)):
+    # The window for scaling up stays longer than a drain, whose copying would otherwise bring the broker back.
+    for direction, window_s, period_s in (("scaleUp", 60, 60), ("scaleDown", 30, 45)):
         behavior = hpa["spec"]["behavior"][direction]
         behavior["stabilizationWindowSeconds"], behavior["policies"][0]["periodSeconds"] = window_s, period_s
     return hpa
