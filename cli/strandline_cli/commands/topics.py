@@ -32,7 +32,7 @@ from strandline_cli.client.connection import (
     result_of,
 )
 from strandline_cli.client.denials import needs, user_of
-from strandline_cli.commands import topic_contents
+from strandline_cli.commands import topic_contents, topic_copy
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
@@ -72,10 +72,13 @@ _REMOTE_DELETION = (
 
 @click.group(cls=Commands, default="list", elsewhere=("produce", "consume"))
 def topics() -> None:
-    """List topics, or describe, create, change, delete and undelete them.
+    """List topics, or describe, create, change, copy, delete and undelete them.
 
     Without a subcommand this lists topics, with the options of `list`: strandline topics -o json.
     """
+
+
+topics.add_command(topic_copy.copy)
 
 
 # -- queries ------------------------------------------------------------------------------------------------------------

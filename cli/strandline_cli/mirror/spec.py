@@ -35,7 +35,7 @@ def selects(selectors: Iterable[Selector], name: str) -> bool:
 
 @dataclass(frozen=True)
 class TopicCopy:
-    """Turns the mirror of one topic into a copy with a new name and an end, which is promoted when it is complete."""
+    """Turns the mirror of one topic into a copy with a new name and an end, which is promoted only when it is complete."""
 
     name: str
     """The name of the new topic."""

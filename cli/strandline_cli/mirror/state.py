@@ -267,7 +267,7 @@ class Mirror:
     def request(self, topic: Topic) -> Selector | None:
         """Return the request to promote a topic, from the spec or from `strandline mirror promote`."""
         if self.spec.copy is not None:
-            return Selector(topic.source_name)
+            return Selector(topic.source_name) if self.spec.promote else None
         stored = topic.partitions[0].record if topic.partitions else None
         found = [entry for entry in self.spec.promote if entry.matches(topic.name)]
         found += [stored.request] if stored and stored.request else []

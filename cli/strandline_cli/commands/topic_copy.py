@@ -1,0 +1,121 @@
+"""`strandline topics copy`."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from strandline_cli.client.connection import Target, check_name, cluster_options, names_of
+from strandline_cli.client.positions import Kind, Position, PositionType
+from strandline_cli.output import plural, print_table, printable, warn
+
+if TYPE_CHECKING:
+    from strandline_cli.mirror.status import MirrorStatus
+    from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
+
+_PROGRESS_INTERVAL_S: Final = 5.0
+
+
+@click.command("copy")
+@click.argument("source", shell_complete=names_of("topics"))
+@click.argument("name")
+@click.option(
+    "--until",
+    type=PositionType(),
+    default="end",
+    show_default=True,
+    metavar="TIME",
+    help="Stop before the first record at or after this time, such as 2026-12-26T13:59:00Z, 14:30 or 15m (ago).",
+)
+@click.option(
+    "--group",
+    "groups",
+    multiple=True,
+    metavar="GROUP=NEW",
+    help="Copy a group's offsets to the group NEW, at most up to the end of the copy. Repeatable.",
+)
+@click.option(
+    "--allow-incomplete", is_flag=True, help="Copy even if compaction has removed older values of keys."
+)
+@cluster_options
+def copy(
+    source: str, name: str, until: Position, groups: Sequence[str], allow_incomplete: bool, target: Target
+) -> None:
+    """Create the topic NAME with the records that SOURCE had at a time, at the same offsets.
+
+    The copy becomes writable when it is complete. Transactions that were open at that time are aborted in it. Run the
+    command again to resume an interrupted copy.
+    """
+    from strandline_broker.seams.clock import SystemClock
+    from strandline_broker.seams.local_network import LocalNetwork
+    from strandline_cli.mirror.endpoint import Endpoint
+    from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
+
+    source, name = source.removeprefix("topic/"), name.removeprefix("topic/")
+    for topic in (source, name):
+        check_name("topic", topic)
+    if source == name:
+        raise click.UsageError("the copy needs a name of its own")
+    if until.kind not in (Kind.TIME, Kind.END):
+        raise click.UsageError("--until takes a time or `end`; write a Unix time with @, as in @1766757540")
+    until_ms = until.number if until.kind is Kind.TIME else None
+    request = CopyRequest(source, name, until_ms, _parse_groups(groups), allow_incomplete)
+    target.metadata()  # explains a failed connection at once
+    endpoint = Endpoint.from_target(target)
+
+    async def run() -> None:
+        await copy_topic(
+            request, TopicCopier(request, endpoint, LocalNetwork(), SystemClock(), random.SystemRandom())
+        )
+
+    asyncio.run(run())
+
+
+def _parse_groups(assignments: Sequence[str]) -> dict[str, str]:
+    groups: dict[str, str] = {}
+    for assignment in assignments:
+        old, _, new = (part.strip() for part in assignment.partition("="))
+        if not (old and new):
+            raise click.UsageError(f"--group {assignment}: expected GROUP=NEW, as in billing=billing-replay")
+        if old in groups or new in groups.values():
+            raise click.UsageError(f"--group {assignment}: name each group only once")
+        groups[old] = new
+    return groups
+
+
+async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
+    """Make the copy, and print its progress and its result. Raises ClickException."""
+    from strandline_cli.mirror.status import format_time
+
+    shown_at = time.monotonic()
+
+    def show_progress(status: MirrorStatus) -> None:
+        nonlocal shown_at
+        if status.lag is not None and time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S:
+            shown_at = time.monotonic()
+            click.echo(f"{plural(status.lag, 'offset')} left", err=True)
+
+    try:
+        plan = await copier.plan()
+        for warning in plan.warnings:
+            warn(warning)
+        if plan.is_resumed:
+            click.echo(f"resuming {printable(request.name)} with the end offsets of its first run", err=True)
+        elif request.until_ms is not None:
+            click.echo(f"copying the records before {format_time(plan.cut_ms)}", err=True)
+        status = await copier.run(plan, show_progress)
+    finally:
+        copier.close()
+    (topic,) = status.topics
+    print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))
+    for sentence in topic.given_up:
+        warn(sentence)
+    if status.groups < len(request.groups):
+        warn(f"only {status.groups} of the groups had offsets in {request.source}; see: strandline groups")
+    settings = "".join(f", with {key}={value}" for key, value in plan.settings.items())
+    click.echo(f"topic/{printable(request.name)} created{settings}")

@@ -1,0 +1,345 @@
+"""`strandline topics copy`: a mirror within one cluster that has a new name and an end (design section 6.10).
+
+This module decides what to copy and whether the result may become writable. The copier moves the records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple, TypeVar
+
+import click
+
+from strandline_broker.cluster.mirroring import MIRROR_SOURCE, is_following, mirror_source
+from strandline_broker.errors import ErrorCode
+from strandline_broker.seams.clock import Clock
+from strandline_broker.seams.network import Network
+from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, ResourceType
+from strandline_broker.wire import batch
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, checkpoint, rules
+from strandline_cli.mirror.acls import describe_acls
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.connections import Connections
+from strandline_cli.mirror.copier import Copier
+from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.records import FETCH_BYTES
+from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
+from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Reason, format_time
+
+T = TypeVar("T")
+_POLL_S: Final = 0.1
+_RETRY_S: Final = 0.5
+_FETCH_WAIT_MS: Final = 1000
+# The command gives up after this long without progress. Running it again resumes the copy.
+_GIVE_UP_S: Final = 120.0
+# A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
+_STALLED_S: Final = 3.0
+_RETENTION: Final = "retention.ms"
+_MAX_RETENTION_MS: Final = (1 << 63) - 1
+_PERMISSIONS: Final = (
+    "Read and DescribeConfigs on the source; Create, Read, Write, Delete, DescribeConfigs and AlterConfigs on the new "
+    "topic; and Read on the group <new topic>.mirror"
+)
+
+
+@dataclass(frozen=True)
+class CopyRequest:
+    """The arguments of the command."""
+
+    source: str
+    name: str
+    until_ms: int | None
+    """None copies everything."""
+    groups: Mapping[str, str] = field(default_factory=dict)
+    allow_incomplete: bool = False
+
+
+class CopyPlan(NamedTuple):
+    """What will be copied."""
+
+    ends: Mapping[int, int]
+    """The first offset of each partition that is not copied."""
+    is_resumed: bool
+    cut_ms: int | None
+    """No record at or after `ends` was written before this time. None if an earlier run chose other ends."""
+    settings: Mapping[str, str]
+    warnings: list[str]
+
+
+class TopicCopier:
+    """Call `plan`, `run` and `close`. The coroutines raise ClickException."""
+
+    def __init__(
+        self, request: CopyRequest, endpoint: Endpoint, network: Network, clock: Clock, rng: random.Random
+    ) -> None:
+        self._request = request
+        self._endpoint = endpoint
+        self._network, self._clock, self._rng = network, clock, rng
+        self._cluster = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: endpoint, network, clock, rng))
+
+    def close(self) -> None:
+        """Close the connections."""
+        self._cluster.connections.close()
+
+    async def plan(self) -> CopyPlan:
+        """Find the cut and check that the copy is possible. This changes nothing."""
+        plan = await self._retrying(self._plan)
+        await self._check_compaction(plan)
+        return plan
+
+    async def run(self, plan: CopyPlan, show_progress: Callable[[MirrorStatus], None]) -> MirrorStatus:
+        """Copy the records, make the copy writable, and return its status."""
+        request = self._request
+        selected = (Selector(request.source),)
+        spec = MirrorSpec(selected, copy=TopicCopy(request.name, plan.ends, request.groups, plan.settings))
+        copier = Copier(
+            spec,
+            lambda: self._endpoint,
+            lambda: self._endpoint,
+            network=self._network,
+            clock=self._clock,
+            rng=self._rng,
+        )
+        task = asyncio.create_task(copier.run())
+        try:
+            await self._wait(copier, task, lambda status: status.lag == 0, show_progress)
+            # The cleaner may have run since the plan. If the source is still complete, it was complete for the copier.
+            await self._check_compaction(plan)
+            copier.update(replace(spec, promote=selected))
+            return await self._wait(copier, task, lambda status: status.promoted, show_progress)
+        except click.ClickException as error:
+            raise click.ClickException(
+                f"{error.message}. {request.name} is not writable, if it was created. Run this command again to "
+                f"resume, or remove it with: strandline topics delete {request.name}"
+            ) from None
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _wait(
+        self,
+        copier: Copier,
+        task: asyncio.Task[None],
+        is_done: Callable[[MirrorStatus], bool],
+        show_progress: Callable[[MirrorStatus], None],
+    ) -> MirrorStatus:
+        lag, progressed_at = None, self._clock.monotonic()
+        while not (await asyncio.wait([task], timeout=_POLL_S))[0]:
+            status, now = copier.status(), self._clock.monotonic()
+            if copier.ready and is_done(status):
+                return status
+            show_progress(status)
+            if status.lag != lag:
+                lag, progressed_at = status.lag, now
+            problems = status.all_problems()
+            for reason, message in problems if now > progressed_at + _STALLED_S else ():
+                if reason is Reason.SOURCE_DELETED:
+                    raise click.ClickException(f"{self._request.source} was deleted during the copy")
+                if reason is Reason.ACCESS_DENIED:
+                    raise click.ClickException(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
+                if reason not in (*UNAVAILABLE, Reason.SETTINGS_DIFFER):
+                    raise click.ClickException(message.removesuffix(f"; {rules.COPY_AGAIN}"))
+            if now > progressed_at + _GIVE_UP_S:
+                problems += [blocker for topic in status.topics for blocker in topic.blockers]
+                cause = f": {problems[0].message}" if problems else ""
+                raise click.ClickException(f"no progress for {_GIVE_UP_S:.0f} s{cause}")
+        task.result()
+        raise AssertionError("the copier runs until it is cancelled")
+
+    async def _retrying(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `work`, which is repeated with new metadata after a failure such as an election."""
+        names, deadline = (self._request.source, self._request.name), self._clock.monotonic() + _GIVE_UP_S / 4
+        while True:
+            try:
+                await self._cluster.refresh(names, names.__contains__)
+                for name, denial in self._cluster.denied.items():
+                    raise click.ClickException(f"{name}: {denial}; the copy needs {_PERMISSIONS}")
+                if names[0] not in self._cluster.topics:
+                    raise click.ClickException(
+                        f"there is no topic {names[0]}; list topics with: strandline topics"
+                    )
+                return await work()
+            except RequestError as error:
+                reason = error.problem().reason
+                if reason is Reason.ACCESS_DENIED:
+                    raise click.ClickException(f"{error}; the copy needs {_PERMISSIONS}") from None
+                if reason not in UNAVAILABLE or self._clock.monotonic() > deadline:
+                    raise click.ClickException(str(error)) from None
+            await asyncio.sleep(_RETRY_S)
+
+    async def _plan(self) -> CopyPlan:
+        request, cluster, now_ms = self._request, self._cluster, self._clock.now_ms()
+        source = cluster.topics[request.source]
+        origin = mirror_source(cluster.id or "", source.id_text)
+        stored = await self._stored_ends(origin)
+        # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
+        ends = {index: row.offset for index, row in (await self._list_offsets(calls.LATEST)).items()}
+        if request.until_ms is not None:
+            later = await self._list_offsets(request.until_ms)
+            ends |= {index: row.offset for index, row in later.items() if row.offset >= 0}
+        cut_ms = now_ms if request.until_ms is None else min(request.until_ms, now_ms)
+        is_same_cut = not stored or stored == ends
+        ends = stored or ends
+        first = await self._list_offsets(0)
+        times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
+        if not times and not stored:
+            before = f" from before {format_time(request.until_ms)}" if request.until_ms is not None else ""
+            raise click.ClickException(
+                f"{request.source} has no records{before}, so there is nothing to copy"
+            )
+        settings = rules.copied_settings(await self._settings(request.source)) | {MIRROR_SOURCE: origin}
+        plan = CopyPlan(
+            ends, bool(stored), cut_ms if is_same_cut else None, {}, await self._access_warnings()
+        )
+        return await self._with_retention(plan, settings, min(times, default=now_ms))
+
+    async def _stored_ends(self, origin: str) -> dict[int, int]:
+        """Return the cut of an interrupted copy. Raises ClickException if the name belongs to any other topic."""
+        name = self._request.name
+        if (existing := self._cluster.topics.get(name)) is None:
+            return {}
+        settings = {key: setting.value for key, setting in (await self._settings(name)).items()}
+        if not is_following(settings) or settings[MIRROR_SOURCE] != origin:
+            raise click.ClickException(f"the topic {name} exists already; choose another name")
+        offsets = await calls.fetch_offsets(self._cluster, checkpoint.checkpoint_group(name))
+        found = {index: checkpoint.decode(*entry, existing.id_text) for (_, index), entry in offsets.items()}
+        return {index: entry.cut for index, entry in found.items() if entry and entry.cut is not None}
+
+    async def _with_retention(self, plan: CopyPlan, settings: Mapping[str, str], oldest_ms: int) -> CopyPlan:
+        """Keep the oldest record as long as a new one, if that is allowed. Also checks that the copy can be created."""
+        retention_ms = int(settings[_RETENTION])
+        if retention_ms < 0 or "delete" not in settings["cleanup.policy"]:
+            await self._validate(plan, settings)
+            return plan
+        name, age_ms = self._request.name, max(self._clock.now_ms() - oldest_ms, 0)
+        if name in self._cluster.topics:
+            return plan._replace(settings={_RETENTION: (await self._settings(name))[_RETENTION].value})
+        raised = {_RETENTION: str(min(retention_ms + age_ms, _MAX_RETENTION_MS))}
+        try:
+            await self._validate(plan, {**settings, **raised})
+        except RequestError as error:
+            if error.code != ErrorCode.POLICY_VIOLATION:
+                raise
+            await self._validate(plan, settings)
+            expiry = format_time(max(oldest_ms + retention_ms, self._clock.now_ms()))
+            warning = f"records of {name} begin to expire at {expiry}, because its retention cannot be raised: {error}"
+            return plan._replace(warnings=[*plan.warnings, warning])
+        return plan._replace(settings=raised)
+
+    async def _validate(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
+        if self._request.name not in self._cluster.topics:
+            await calls.create_topic(
+                self._cluster, self._request.name, len(plan.ends), settings, validate_only=True
+            )
+
+    async def _access_warnings(self) -> list[str]:
+        source, name = self._request.source, self._request.name
+        effect = "With allowEveryoneIfNoAclFound, a topic without ACLs is open to all clients"
+        try:
+            acls = await describe_acls(self._cluster)
+        except RequestError as error:
+            if error.code != ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise
+            return [f"ACLs are not copied, so only wildcard and prefixed ACLs apply to {name}. {effect}"]
+        lost = [acl for acl in acls or () if _applies(acl, source) and not _applies(acl, name)]
+        return [f"{len(lost)} of the ACLs of {source} do not apply to {name}. {effect}"] if lost else []
+
+    async def _check_compaction(self, plan: CopyPlan) -> None:
+        """Raise ClickException if a record after the cut may have replaced one before it."""
+        if not self._request.allow_incomplete and (gap := await self._find_gap(plan)) is not None:
+            raise click.ClickException(
+                f"compaction has removed {gap}, so keys that changed later may be missing from the copy or have an "
+                "older value; pass --allow-incomplete to copy what remains"
+            )
+
+    async def _find_gap(self, plan: CopyPlan) -> str | None:
+        source = self._request.source
+        settings = await self._retrying(lambda: self._settings(source))
+        if "compact" not in settings["cleanup.policy"].value:
+            return None
+        # The cleaner does not read records that are younger than this lag, so none after the cut has replaced another.
+        lag_ms = int(settings["min.compaction.lag.ms"].value)
+        if plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms:
+            return None
+        ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
+        # The cleaner can move the log start of a topic without retention, which also leaves offsets missing.
+        has_retention = "delete" in settings["cleanup.policy"].value
+        starts = await self._retrying(lambda: self._list_offsets(calls.EARLIEST))
+        for index, cut in plan.ends.items():
+            # Without a later record, compaction has left the last value of every key.
+            if ends[index].offset > cut:
+                start = starts[index].offset
+                if (offset := await self._scan(index, start, cut)) is not None or (
+                    start and not has_retention
+                ):
+                    return f"records of {source}-{index}" + (
+                        f" at offset {offset}" if offset is not None else ""
+                    )
+        return None
+
+    async def _scan(self, index: int, position: int, cut: int) -> int | None:
+        """Return the first offset from `position` to `cut` that has no record, or None."""
+        cluster, key = self._cluster, (self._request.source, index)
+
+        async def fetch() -> list[bytes]:
+            leader = cluster.leader(key)
+            at = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
+            row = (await calls.fetch(cluster, leader.broker, [at], FETCH_BYTES, _FETCH_WAIT_MS)).get(key)
+            if row is not None:
+                check(cluster.side, row)
+            records = (row and row.records) or b""
+            if not (
+                found := [records[start : start + head.size] for start, head in batch.iter_batches(records)]
+            ):
+                raise RequestError(
+                    cluster.side, f"{key[0]}-{index}: the leader returns no records at offset {position}"
+                )
+            return found
+
+        while position < cut:
+            for data in await self._retrying(fetch):
+                header = batch.read_header(data)
+                if header.record_count > header.last_offset_delta and header.base_offset <= position:
+                    position = max(position, header.next_offset)
+                    continue
+                for record in batch.iter_records(data):
+                    position += record.offset == position
+                if position < min(cut, header.next_offset):
+                    return position
+        return None
+
+    async def _settings(self, name: str) -> dict[str, rules.Setting]:
+        found = (await calls.describe_settings(self._cluster, [name]))[name]
+        if isinstance(found, RequestError):
+            raise found
+        return found
+
+    async def _list_offsets(self, timestamp: int) -> dict[int, Any]:
+        """Return each source partition's row of ListOffsets. Its offset is -1 if all records are older."""
+        cluster, source, found = self._cluster, self._request.source, {}
+        keys = [(source, index) for index in cluster.topics[source].leaders]
+        for broker, led in calls.by_leader(cluster, keys).items():
+            rows = [
+                {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
+                for _, index in led
+            ]
+            body = {"replica_id": -1, "isolation_level": 0, "topics": [{"name": source, "partitions": rows}]}
+            for (_, index), row in calls.rows_of(
+                (await cluster.send(ApiKey.LIST_OFFSETS, body, broker)).topics
+            ).items():
+                check(cluster.side, row)
+                found[index] = row
+        return found
+
+
+def _applies(acl: AclRule, topic: str) -> bool:
+    if acl.resource_type is not ResourceType.TOPIC:
+        return False
+    if acl.pattern_type is PatternType.PREFIXED:
+        return topic.startswith(acl.resource_name)
+    return acl.resource_name in (topic, WILDCARD)

@@ -1,0 +1,385 @@
+"""`strandline topics copy` creates a writable topic with the records that another had at a time."""
+
+import asyncio
+import contextlib
+import random
+from datetime import timedelta
+from unittest import mock
+
+import click
+import pytest
+from tests.harness.in_process import cluster, eventually, leads, run, running, until
+from tests.harness.points.cluster import COMPACTED, SMALL_SEGMENTS, consume, source
+from tests.harness.raw_client import PRODUCE_V, produce, row
+from tests.harness.tenants import account, acls, tenant_site
+from tests.harness.txn.cluster import leader_of
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch
+from strandline_cli.commands.topic_copy import copy_topic
+from strandline_cli.mirror import calls, records
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.connections import Connections
+from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.errors import Side
+from strandline_cli.mirror.status import format_time
+from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
+
+DAY_MS = 86_400_000
+WAIT = timedelta(seconds=10)
+
+
+class Place:
+    """A cluster, and a user's network to it. The command connects as `principal`, if that is set."""
+
+    def __init__(self, made, broker, topic="orders"):
+        self.made, self.broker, self.topic, self.name = made, broker, topic, f"{topic}-before"
+        self.now_ms = made.machines.clock.now_ms
+        self.endpoint = Endpoint("{}:{}".format(*broker.server.address("PLAINTEXT")))
+        self.seams = self, made.machines.clock, random.Random(1)
+        self.admin = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: self.endpoint, *self.seams))
+        self.principal, self._connecting = None, asyncio.Lock()
+
+    async def connect(self, *address, **options):
+        async with self._connecting:
+            before = self.broker.server.connections
+            stream = await self.made.machines.network.of("user").connect(*address, **options)
+            if self.principal is not None:
+                await until(lambda: bool(self.broker.server.connections - before))
+                (connection,) = self.broker.server.connections - before
+                connection.principal = self.principal
+            return stream
+
+    def copier(self, until_ms, **options):
+        return TopicCopier(
+            CopyRequest(self.topic, self.name, until_ms, **options), self.endpoint, *self.seams
+        )
+
+    async def copy(self, until_ms, **options):
+        await copy_topic(
+            CopyRequest(self.topic, self.name, until_ms, **options), self.copier(until_ms, **options)
+        )
+
+    async def write(self, *entries, topic=None, **header):
+        """Write one batch of (timestamp, key, value), and return the response's row."""
+        data = build_batch(
+            [Record(timestamp=time, key=key, value=value) for time, key, value in entries], **header
+        )
+        return row(await self.client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(topic or self.topic, {0: data})))
+
+    async def values(self, index=0):
+        return [
+            (seen.offset, seen.value) for seen in await consume(self.broker, self.client, self.name, index)
+        ]
+
+    async def is_writable(self):
+        return (await self.write((self.now_ms(), b"k", b"new"), topic=self.name)).error_code is ErrorCode.NONE
+
+    async def setting(self, name):
+        return (await calls.describe_settings(self.admin, [self.name]))[self.name][name].value
+
+    async def compacted(self, remaining):
+        """Add segments until the cleaner has left only that many records below offset 2."""
+
+        async def count():
+            await self.write((self.now_ms(), b"filler", b"v" * 200))
+            await asyncio.sleep(1)
+            return sum(seen.offset < 2 for seen in await consume(self.broker, self.client, self.topic))
+
+        await eventually(count, lambda found: found == remaining)
+
+
+@contextlib.asynccontextmanager
+async def one_broker(directory, config=None):
+    async with cluster(directory) as made, running(made, log_cleaner_backoff_ms="500") as broker:
+        await made.create_topic("orders", 1, config)
+        await leads(broker, "orders")
+        place = Place(made, broker)
+        place.client = await made.connect(broker)
+        yield place
+        place.admin.connections.close()
+
+
+def test_a_copy_equals_the_recorded_history_across_both_tiers(tmp_path, capsys):
+    async def scenario():
+        async with source(tmp_path, interval_s=0, log_retention_check_interval_ms="500") as site:
+            three, rng = site.three, random.Random(4)
+            await site.create(
+                "orders", partitions=2, config=SMALL_SEGMENTS | {"local.retention.bytes": "900"}
+            )
+            place, producer = Place(three.made, three.brokers[0]), await site.producer()
+            history, ends = {0: [], 1: []}, [0, 0]
+
+            async def step(number):
+                value, index, kind = (
+                    b"%d" % number * 20,
+                    rng.randrange(2),
+                    rng.choice(["plain", "commit", "abort"]),
+                )
+                if kind == "plain":
+                    await site.write("orders", value, index=index)
+                else:
+                    await producer.send("orders", value, index)
+                    await producer.end(commit=kind == "commit")
+                    await producer.completed()
+                history[index] += [(ends[index], value)] if kind != "abort" else []
+                ends[index] += 1 if kind == "plain" else 2
+
+            for number in range(30):
+                await step(number)
+            # This transaction commits after the cut, so the copy aborts it.
+            for index in range(2):
+                await producer.send("orders", b"split", index)
+            await asyncio.sleep(5)
+            cut_ms = place.now_ms()
+            await producer.end()
+            await producer.completed()
+            await site.write("orders", b"too late")
+            for index in range(2):
+                partition = (await leader_of(three, "orders", index)).replicas.find("orders", index)
+                assert partition.log_start_offset == 0 < partition.log.start_offset < ends[index], (
+                    "both tiers"
+                )
+
+            await place.copy(cut_ms)
+            for index in range(2):
+                await site.write(place.name, b"new", index=index)
+                place.broker = await leader_of(three, place.name, index)
+                place.client = await three.made.connect(place.broker)
+                assert await place.values(index) == [*history[index], (ends[index] + 2, b"new")]
+            printed = capsys.readouterr()
+            assert printed.out.split()[:6] == [
+                "PARTITION",
+                "END",
+                "0",
+                str(ends[0] + 1),
+                "1",
+                str(ends[1] + 1),
+            ]
+            for index in range(2):
+                assert (
+                    f"{place.name}-{index}: open transactions are aborted; the oldest begins at offset {ends[index]}"
+                    in printed.err
+                )
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("after_ms", "count"), [(15, 1), (20, 1), (21, 3), (DAY_MS, 4), (None, 4)])
+def test_the_cut_is_the_first_record_at_or_after_the_time(tmp_path, after_ms, count):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            base_ms = place.now_ms() - 1000
+            await place.write(*((base_ms + delta, None, b"%d" % delta) for delta in (10, 20, 5, 30)))
+            await place.copy(after_ms and base_ms + after_ms)
+            assert await place.values() == list(enumerate([b"10", b"20", b"5", b"30"][:count]))
+
+    run(scenario())
+
+
+def test_a_useless_request_changes_nothing(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            await place.write((place.now_ms(), None, b"a"))
+            with pytest.raises(click.ClickException, match="has no records from before"):
+                await place.copy(place.now_ms() - 1000)
+            assert place.name not in place.broker.view.topics
+            await place.copy(None)
+            with pytest.raises(click.ClickException, match="exists already"):
+                await place.copy(None)
+            place.topic = "order"
+            with pytest.raises(click.ClickException, match="there is no topic order;"):
+                await place.copy(None)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_during_copy", [False, True])
+def test_a_value_that_compaction_removed_needs_allow_incomplete(tmp_path, is_during_copy):
+    async def scenario():
+        async with one_broker(tmp_path, COMPACTED) as place:
+            cut_ms = place.now_ms()
+            await place.write((cut_ms - 1, b"a", b"kept"), (cut_ms - 1, b"b", b"old"), (cut_ms, b"b", b"new"))
+            copier = place.copier(cut_ms)
+            plan = await copier.plan() if is_during_copy else None
+            await place.compacted(1)
+            with pytest.raises(click.ClickException, match=r"orders-0 at offset 1.*--allow-incomplete"):
+                await copier.run(plan or await copier.plan(), lambda _: None)
+            copier.close()
+            assert (place.name in place.broker.view.topics, await place.is_writable()) == (
+                is_during_copy,
+                False,
+            )
+            await place.copy(cut_ms, allow_incomplete=True)
+            assert await place.values() == [(0, b"kept")]
+
+    run(scenario())
+
+
+def test_earlier_compaction_is_harmless_within_the_compaction_lag(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path, COMPACTED | {"min.compaction.lag.ms": "60000"}) as place:
+            for value in (b"first", b"second" * 30):
+                await place.write((place.now_ms() - DAY_MS, b"a", value))
+            await place.compacted(1)
+            cut_ms = place.now_ms()
+            await place.write((cut_ms, b"a", b"later"))
+            await place.copy(cut_ms)
+            assert (await place.values())[0] == (1, b"second" * 30)
+            await asyncio.sleep(60)
+            place.name = "too-late"
+            with pytest.raises(click.ClickException, match="compaction has removed"):
+                await place.copy(cut_ms)
+
+    run(scenario())
+
+
+def test_the_retention_grows_by_the_age_of_the_oldest_record(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path, {"retention.ms": str(7 * DAY_MS)}) as place:
+            await place.write((place.now_ms() - 6 * DAY_MS, None, b"old"))
+            await place.copy(None)
+            assert int(await place.setting("retention.ms")) == pytest.approx(13 * DAY_MS, abs=60_000)
+
+    run(scenario())
+
+
+def test_a_tenant_copies_within_its_prefix_and_learns_when_records_expire(tmp_path, capsys):
+    async def scenario():
+        tenant = {"namespace": "shop", "limits": {"retentionMs": 7 * DAY_MS}}
+        async with tenant_site(tmp_path, tenant) as site:
+            site.topic("shop", "orders", topicName="shop.orders", replicas=1)
+            site.user("shop")
+            await site.settle()
+            place = Place(site, site.node, "shop.orders")
+            place.principal, place.client = f"User:{account('shop')}", await site.client(account("shop"))
+            written_ms = place.now_ms() - 6 * DAY_MS
+            await place.write((written_ms, None, b"old"))
+            await place.copy(None)
+            assert await place.values() == [(0, b"old")]
+            printed = capsys.readouterr().err
+            assert f"begin to expire at {format_time(written_ms + 7 * DAY_MS)}" in printed
+            assert "ACLs are not copied" in printed
+            place.name = "billing.orders"
+            with pytest.raises(click.ClickException, match="TOPIC_AUTHORIZATION_FAILED"):
+                await place.copy(None)
+
+    run(scenario())
+
+
+async def interrupt(place):
+    """Start a copy of ten records, and cancel it when the first one has arrived."""
+    for number in range(10):
+        await place.write((place.now_ms(), None, b"%d" % number))
+    append, appended = Cluster.append, asyncio.Event()
+
+    async def append_and_hang(*arguments):
+        await append(*arguments)
+        appended.set()
+        await asyncio.Event().wait()
+
+    with mock.patch.object(records, "FETCH_BYTES", 1), mock.patch.object(Cluster, "append", append_and_hang):
+        task = asyncio.create_task(place.copy(None))
+        await appended.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert await place.values() == [(0, b"0")]
+    assert not await place.is_writable()
+
+
+def test_an_interrupted_copy_resumes_with_its_first_cut(tmp_path, capsys):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            await interrupt(place)
+            await place.write((place.now_ms(), None, b"after the cut"))
+            await place.copy(None)
+            assert await place.values() == [(n, b"%d" % n) for n in range(10)]
+            assert "resuming orders-before" in capsys.readouterr().err
+
+    run(scenario())
+
+
+def test_a_copy_that_retention_overtakes_stays_read_only(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            await interrupt(place)
+            topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 10}]}]
+            await place.client.ask(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": WAIT})
+            with pytest.raises(
+                click.ClickException, match=r"deleted offsets 1 to 9 before they were copied\. "
+            ):
+                await place.copy(None)
+            assert not await place.is_writable()
+
+    run(scenario())
+
+
+def test_a_copy_whose_source_is_deleted_stays_read_only(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            await interrupt(place)
+            copier = place.copier(None)
+            plan = await copier.plan()
+            await place.client.ask(ApiKey.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": WAIT})
+            with pytest.raises(click.ClickException, match="orders was deleted during the copy"):
+                await copier.run(plan, lambda _: None)
+            copier.close()
+            assert not await place.is_writable()
+
+    run(scenario())
+
+
+def test_a_live_idempotent_producer_starts_again_in_the_copy_and_groups_stop_at_the_cut(tmp_path, capsys):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            cut_ms, identity = place.now_ms(), {"producer_id": 5, "producer_epoch": 0}
+            for sequence in range(3):
+                await place.write((cut_ms - 2 + sequence, None, b"old"), **identity, base_sequence=sequence)
+
+            async def commit():
+                with contextlib.suppress(calls.RequestError):
+                    for group, offset in (("slow", 1), ("fast", 3)):
+                        await calls.commit_offsets(
+                            place.admin, group, {("orders", 0): calls.Committed(offset)}
+                        )
+                    return True
+
+            await eventually(commit, bool)
+            await place.copy(cut_ms, groups={"slow": "slow-replay", "fast": "fast-replay", "typo": "none"})
+            await place.write((cut_ms, None, b"new"), topic=place.name, **identity, base_sequence=0)
+            assert await place.values() == [(0, b"old"), (1, b"old"), (2, b"new")]
+            for group, offsets in (
+                ("slow-replay", [1]),
+                ("fast-replay", [2]),
+                ("fast", [3]),
+                ("cut-over", []),
+            ):
+                assert [
+                    entry.offset for entry in (await calls.fetch_offsets(place.admin, group)).values()
+                ] == offsets
+            assert "only 2 of the groups had offsets" in capsys.readouterr().err
+
+    run(scenario())
+
+
+def test_a_copy_that_the_acls_of_its_source_do_not_protect_is_reported(tmp_path, capsys):
+    async def scenario():
+        authorization = {"type": "simple", "allowEveryoneIfNoAclFound": True, "superUsers": ["ANONYMOUS"]}
+        async with tenant_site(tmp_path, authorization=authorization) as site:
+            site.topic("kafka", "orders", replicas=1)
+            site.user(
+                "kafka",
+                "reader",
+                authentication={"type": "scram-sha-512"},
+                authorization=acls(("topic", "orders", "Read")),
+            )
+            await site.settle()
+            place = Place(site, site.node)
+            place.client = await site.connect(site.node)
+            await place.write((place.now_ms(), None, b"secret"))
+            await place.copy(None)
+            assert [site.may("stranger", "Read", name) for name in ("orders", place.name)] == [False, True]
+            assert "1 of the ACLs of orders do not apply to orders-before" in capsys.readouterr().err
+
+    run(scenario())
