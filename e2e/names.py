@@ -9,6 +9,7 @@ TEST_NAMESPACES = (
     "strandline-autoscaling",
     "strandline-e2e",
     "strandline-gateway",
+    "strandline-mirror",
     "strandline-mistakes",
     "strandline-pods",
     "strandline-recovery",

@@ -50,6 +50,8 @@ def _operator_rows() -> Iterator[tuple[str, ...]]:
     view = SimpleNamespace(cluster=cluster, rebalances=tuple)
     controller: Any = SimpleNamespace(view=view, live=dict, topic_objects=tuple, tenant_statuses=[tenant])
     operator.track_brokers("namespace", "name", controller)
+    mirror: Any = ("Mirror", cluster.meta, {"lag": 0, "lagSeconds": 0})
+    operator.track_mirrors(lambda: [(("namespace", "name"), [mirror])])
     for family in operator.registry.collect():
         if family.name.startswith("strandline_"):
             labels = ", ".join(code(label) for label in family.samples[0].labels if label != "le")

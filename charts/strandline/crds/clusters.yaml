@@ -817,7 +817,7 @@ spec:
                   type: object
                   properties:
                     clients:
-                      description: Sources that may reach the listeners.
+                      description: Sources that may reach the listeners, in addition to the Cluster's Mirrors.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64

@@ -67,6 +67,18 @@ groups:
           summary: "{{ $labels.kind }} {{ $labels.object_namespace }}/{{ $labels.name }} is stalled: {{ $labels.reason }}"
           description: "The operator cannot apply it until a user acts. Its condition Stalled has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
+      # Covers a lag of over a minute, an unreachable source, and a copier that is down. The first copy can take longer.
+      - alert: StrandlineMirrorBehind
+        expr: >-
+          max by (object_namespace, name)
+          (strandline_operator_condition{kind="Mirror", type="Ready", status!="True", reason!="Suspended"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Mirror {{ $labels.object_namespace }}/{{ $labels.name }} does not keep up with its source"
+          description: "A forced promotion would lose records. The Mirror's condition Ready has the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
       - alert: StrandlineBrokersNotReporting
         expr: strandline_operator_condition{kind="Cluster", type="Ready", reason="BrokersNotReporting"} > 0
         for: 2m

@@ -19,6 +19,7 @@ import click
 from strandline_broker import yaml_text
 from strandline_broker.cluster.model import API_VERSION
 from strandline_cli.client.connection import Command, Target, cluster_options, target_of
+from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.mirror import report, rules
 from strandline_cli.mirror.copier import Copier
@@ -98,19 +99,22 @@ class _Arguments:
 def _mirror_options(command: Command) -> Command:
     """Add the options that name the manifest and the two clusters, and pass them as `arguments`."""
 
-    @click.option(
-        "-f", "--filename", type=click.Path(path_type=Path), required=True, help="The Mirror manifest."
-    )
+    @click.option("-f", "--filename", type=click.Path(path_type=Path), help="The Mirror manifest.")
     @click.option(
         "--source",
-        required=True,
         metavar="FILE|HOST:PORT",
         help="The cluster to copy from: a client's properties file with bootstrap.servers, or an address.",
     )
     @cluster_options
     @functools.wraps(command)
-    def run(filename: Path, source: str, target: Target, **options: Any) -> Any:
+    def run(filename: Path | None, source: str | None, target: Target, **options: Any) -> Any:
         context = click.get_current_context()
+        alternative = ", or only --name for a Mirror on Kubernetes" if "name" in options else ""
+        name, namespace = options.pop("name", None), options.pop("namespace", None)
+        if name and not (filename or source):
+            return command(arguments=MirrorResource(name, namespace), **options)
+        if name or namespace or filename is None or source is None:
+            raise click.UsageError(f"pass --filename and --source{alternative}")
         is_address = re.search(r":[0-9]+$", source) and not Path(source).exists()
 
         def load_source() -> Endpoint:
@@ -128,12 +132,24 @@ def _mirror_options(command: Command) -> Command:
     return run
 
 
+def _resource_options(command: Command) -> Command:
+    """Add the options with which `_mirror_options` passes a Mirror on Kubernetes instead."""
+    name = click.option("--name", help="A Mirror on Kubernetes, instead of --filename and --source.")
+    namespace = click.option(
+        "-n", "--namespace", help="Its namespace.  [default: that of the kubeconfig's context]"
+    )
+    return name(namespace(command))
+
+
 @click.group(cls=Commands)
 def mirror() -> None:
     """Copy topics from Kafka or Strandline with the same offsets.
 
     --source names the cluster to copy from. The other connection options name the Strandline cluster to copy to.
     """
+
+
+mirror.add_command(serve)
 
 
 @mirror.command()
@@ -250,12 +266,16 @@ async def _supervise(copier: Copier, arguments: _Arguments) -> None:
 
 @mirror.command()
 @output_option
+@_resource_options
 @_mirror_options
-def status(output: str, arguments: _Arguments) -> None:
+def status(output: str, arguments: _Arguments | MirrorResource) -> None:
     """Show the lag, the problems, and what blocks a promotion. -o wide lists every partition."""
+    if isinstance(arguments, MirrorResource):
+        arguments.show(output)
+        return
     found = arguments.call(_inspect)
     if not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
-        click.echo(report.render(found, partitions=output == WIDE))
+        click.echo(report.render(found.to_json(), partitions=output == WIDE))
 
 
 async def _inspect(copier: Copier) -> MirrorStatus:
@@ -273,6 +293,7 @@ async def _inspect(copier: Copier) -> MirrorStatus:
 @click.option("--force", is_flag=True, help="Promote now, and give up the records that are not copied.")
 @click.option("--cancel", is_flag=True, help="Withdraw a promotion that is still waiting.")
 @yes_option
+@_resource_options
 @_mirror_options
 def promote(
     names: Sequence[str],
@@ -282,7 +303,7 @@ def promote(
     force: bool,
     cancel: bool,
     yes: bool,
-    arguments: _Arguments,
+    arguments: _Arguments | MirrorResource,
 ) -> None:
     """Make mirrored topics writable, once the source has been idle for 10 s and everything is copied.
 
@@ -292,6 +313,15 @@ def promote(
         raise click.UsageError("name the topics or their prefix, or pass --all")
     if cancel and (force or wait):
         raise click.UsageError("--cancel cannot be combined with --force or --wait")
+    limit_s = timeout or (_FORCE_TIMEOUT_S if force else None)
+    if isinstance(arguments, MirrorResource):
+        if cancel:
+            arguments.cancel(names)
+        else:
+            arguments.promote(
+                names, force=force, yes=yes, wait=wait or limit_s is not None, timeout_s=limit_s
+            )
+        return
     if force:
         losses = arguments.call(lambda copier: _preview(copier, names))
         click.echo(
@@ -303,7 +333,6 @@ def promote(
     if cancel:
         click.echo(f"promotion of {plural(len(selected), 'topic')} cancelled")
     elif wait or force or timeout:
-        limit_s = timeout or (_FORCE_TIMEOUT_S if force else None)
         for topic in arguments.call(lambda copier: _wait(copier, selected, limit_s)):
             click.echo(printable(f"topic {topic.name} promoted"))
             for text in topic.given_up:

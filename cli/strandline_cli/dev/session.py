@@ -14,7 +14,9 @@ import contextlib
 import logging
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -26,6 +28,7 @@ from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
+    MIRROR,
     BrokerPhase,
     http_endpoint,
     new_object,
@@ -57,6 +60,8 @@ from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.losses import ambiguous_settings
 from strandline_operator.controller.manager import Environment, build_controllers
+from strandline_operator.controller.mirror_status import reject_without_kubernetes
+from strandline_operator.controller.objects import run_objects
 from strandline_operator.controller.scaling import broker_count, may_remove
 
 if TYPE_CHECKING:
@@ -118,6 +123,14 @@ class DevSession:
             open_store=self.store.in_namespace,
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
+        self._controller_tasks["mirrors"] = partial(
+            run_objects,
+            self.store,
+            options.cluster,
+            MIRROR,
+            reject_without_kubernetes,
+            lambda: time.time_ns() // 1_000_000,
+        )
         self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
         # The live table replaces this function, so that lines appear above the table.
         self.note: Callable[[str], None] = _to_standard_error

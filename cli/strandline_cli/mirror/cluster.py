@@ -78,8 +78,9 @@ class TopicInfo(NamedTuple):
 class Cluster:
     """Sends requests to one cluster. All coroutines raise RequestError, and none retries a rejected request."""
 
-    def __init__(self, side: Side, connections: Connections) -> None:
+    def __init__(self, side: Side, connections: Connections, expected_id: str | None = None) -> None:
         self.side = side
+        self._expected_id = expected_id
         self.connections = connections
         self.id: str | None = None
         """The cluster id, or None until the first metadata has arrived."""
@@ -109,6 +110,9 @@ class Cluster:
                     raise
         if not response.brokers:
             raise RequestError(self.side, "no broker is ready")
+        if self._expected_id not in (None, response.cluster_id):
+            message = f"its settings lead to the cluster {response.cluster_id} instead of {self._expected_id}"
+            raise RequestError(self.side, message)
         self.id = response.cluster_id or "unknown"
         self.brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         found, self.denied = {}, {}

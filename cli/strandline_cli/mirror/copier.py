@@ -52,6 +52,7 @@ class Copier:
         source: Callable[[], Endpoint],
         target: Callable[[], Endpoint],
         *,
+        target_cluster_id: str | None = None,
         network: Network | None = None,
         clock: Clock | None = None,
         rng: random.Random | None = None,
@@ -62,7 +63,7 @@ class Copier:
         self.mirror = Mirror(
             spec,
             Cluster(Side.SOURCE, Connections(Side.SOURCE, source, *seams)),
-            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams)),
+            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams), target_cluster_id),
             clock,
         )
         self.topics = Topics(self.mirror)

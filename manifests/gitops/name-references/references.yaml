@@ -5,9 +5,12 @@ nameReference:
       - {group: strandline.io, kind: Topic, path: spec/clusterRef/name}
       - {group: strandline.io, kind: User, path: spec/clusterRef/name}
       - {group: strandline.io, kind: Rebalance, path: spec/clusterRef/name}
+      - {group: strandline.io, kind: Mirror, path: spec/clusterRef/name}
   - kind: Secret
     version: v1
     fieldSpecs:
+      - {group: strandline.io, kind: Mirror, path: spec/source/secretName}
+      - {group: strandline.io, kind: Mirror, path: spec/target/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/tls/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/clientCa/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/caBundle/secretName}

@@ -71,6 +71,7 @@ class Reason(StrEnum):
     DELETING = "Deleting"
     NOT_UNDELETED = "NotUndeleted"
     BROKERS_NOT_REPORTING = "BrokersNotReporting"
+    COPIER_NOT_REPORTING = "CopierNotReporting"
     # Brokers report these (`strandline_broker.problems.Kind`).
     PARTITION_UNAVAILABLE = "PartitionUnavailable"
     REQUESTS_FAILING = "RequestsFailing"

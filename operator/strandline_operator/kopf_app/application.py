@@ -33,6 +33,7 @@ from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.lock import RENEW_INTERVAL_S, OperatorLock
 from strandline_operator.kopf_app.metrics import CONTROLLER_LOOP, RESOURCE_LOOP, OperatorMetrics
+from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kopf_app.orphans import ClusterKey, Orphans
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kopf_app.rolling import Turns
@@ -72,6 +73,8 @@ class Application:
         )
         self.metrics = OperatorMetrics()
         self.metrics.track_orphans(self.orphans.rejected)
+        self._mirrors = Mirrors(self._client, partial(KubernetesStore, self._api), settings, self._rng)
+        self.metrics.track_mirrors(self._mirrors.observed)
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -100,6 +103,8 @@ class Application:
         self._spawn(self._hold_lock())
         self._spawn(self._supervise(self.events.run, "the Event poster"))
         self._spawn(self._supervise(self.orphans.run, "the reconciler of objects without a Cluster"))
+        self._spawn(self._supervise(self._mirrors.watch, "the watch of Mirrors"))
+        self._spawn(self._supervise(self._mirrors.run, "the reconciler of Mirrors"))
 
     async def stop(self) -> None:
         """Cancel the tasks, release the lock, and close the connections."""

@@ -67,17 +67,18 @@ class _ConditionCollector(Collector):
         self._controllers = controllers
         self.users: dict[tuple[str, str], UserController] = {}
         self.orphans: Callable[[], ObservedByCluster] = tuple
+        self.mirrors: Callable[[], ObservedByCluster] = tuple
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Yield one family. It has no series for the statuses that a condition does not have."""
         family = GaugeMetricFamily(
             "strandline_operator_condition",
-            "1 for each condition of each Cluster, Topic, User and Rebalance, with its current status and reason.",
+            "1 for each condition of each Cluster, Topic, User, Rebalance and Mirror, with its current status and reason.",
             labels=(*_CLUSTER_LABELS, "kind", "object_namespace", "name", "type", "status", "reason"),
         )
         managed = ((cluster, self._objects_of(cluster)) for cluster in self._controllers)
         seen = set()
-        for cluster, objects in (*managed, *self.orphans()):
+        for cluster, objects in (*managed, *self.orphans(), *self.mirrors()):
             for kind, meta, status in objects:
                 identity = (kind, meta.namespace or cluster[0], meta.name)
                 # An orphan that a controller has just adopted is in both lists.
@@ -96,6 +97,31 @@ class _ConditionCollector(Collector):
         yield from (Observed(USER, user.meta, user.status) for user in (users.objects() if users else ()))
 
 
+class _MirrorCollector(Collector):
+    """Reads the lag of Mirrors at every scrape. An unknown lag has no series."""
+
+    def __init__(self) -> None:
+        self.mirrors: Callable[[], ObservedByCluster] = tuple
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        """Yield the lag in offsets and in seconds."""
+        for field, unit, text in (
+            ("lag", "offsets", "Offsets that a Mirror has not copied yet. Absent while unknown."),
+            (
+                "lagSeconds",
+                "seconds",
+                "A Mirror has copied every record that its source had this long ago. Absent while unknown.",
+            ),
+        ):
+            name = f"strandline_operator_mirror_lag_{unit}"
+            family = GaugeMetricFamily(name, text, labels=(*_CLUSTER_LABELS, "name"))
+            for cluster, mirrors in self.mirrors():
+                for _, meta, status in mirrors:
+                    if field in status:
+                        family.add_metric((*cluster, meta.name), status[field])
+            yield family
+
+
 class OperatorMetrics:
     """The metrics of one process. Only the active operator has series for Clusters."""
 
@@ -106,6 +132,8 @@ class OperatorMetrics:
         registry.register(self._tenants)
         self._conditions = _ConditionCollector(self._tenants.controllers)
         registry.register(self._conditions)
+        self._mirrors = _MirrorCollector()
+        registry.register(self._mirrors)
         self.leader = Gauge(
             "strandline_operator_leader", "1 in the active operator, 0 in a standby.", registry=registry
         )
@@ -156,6 +184,10 @@ class OperatorMetrics:
     def track_orphans(self, read: Callable[[], ObservedByCluster]) -> None:
         """Read the conditions of the objects that no Cluster's controller watches at every scrape."""
         self._conditions.orphans = read
+
+    def track_mirrors(self, read: Callable[[], ObservedByCluster]) -> None:
+        """Read the conditions and the lag of Mirrors at every scrape."""
+        self._conditions.mirrors = self._mirrors.mirrors = read
 
     def add_cluster(self, namespace: str, name: str) -> None:
         """Create a Cluster's series with the value 0, so that rate() counts their first increase."""

@@ -67,6 +67,7 @@ from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.exposure import withhold_endpoints
 from strandline_operator.kubernetes.objects import (
+    ANNOTATION_EVICTABLE_VOLUMES,
     children,
     credentials_secret,
     merged_template,
@@ -110,9 +111,6 @@ _MIN_REJECTION_DELAY_S: Final = 1.0
 _MAX_EXPLAINED_PODS: Final = 3
 # No object has this resourceVersion, so an apply with it creates a missing object but changes no existing one.
 NO_VERSION: Final = "1"
-# The cluster autoscaler removes no node with an emptyDir that this annotation does not list. The operator sets it on the
-# pods, because a change of the template would restart the brokers. A value from `spec.pod.annotations` stays.
-ANNOTATION_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 # Without these a new pod does not start, lacks permissions, or uses an object of another owner.
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
 _PAUSED: Final = Problem(
@@ -566,6 +564,7 @@ class ResourceLoop:
             current = pod["metadata"].get("annotations") or {}
             if wanted is None or wanted.count('"host"') < sum(one.external for one in blueprint.listeners):
                 complete = False
+            # In the template, this annotation would restart the brokers. A value from `spec.pod.annotations` stays.
             changes = (
                 {} if ANNOTATION_EVICTABLE_VOLUMES in current else {ANNOTATION_EVICTABLE_VOLUMES: TMP_VOLUME}
             )

@@ -49,6 +49,7 @@ class Resource(NamedTuple):
 RESOURCES: Final[dict[str, Resource]] = {
     **{kind: Resource(info.api_version, info.plural, kind != NAMESPACE) for kind, info in KINDS.items()},
     "ConfigMap": Resource("v1", "configmaps"),
+    "Deployment": Resource("apps/v1", "deployments"),
     "Event": Resource("v1", "events"),
     "NetworkPolicy": Resource("networking.k8s.io/v1", "networkpolicies"),
     "Node": Resource("v1", "nodes", namespaced=False),

@@ -45,6 +45,7 @@ from strandline_operator.kubernetes.blueprint import (
     SCRAM,
     TMP_VOLUME,
     Blueprint,
+    OperatorSettings,
     checksum,
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
@@ -79,6 +80,10 @@ _TOKEN_BYTES: Final = 32
 ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
+# The Cluster of a Mirror's pod.
+LABEL_MIRRORS_INTO: Final = f"{GROUP}/mirrors-into"
+# The cluster autoscaler removes no node with an emptyDir that this annotation does not list.
+ANNOTATION_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 USER_ID: Final = 10001
 DEFAULT_SIZE: Final = "10Gi"
 # Grace period after the leadership transfer, for in-flight responses, the last fsync and the last API server write.
@@ -231,11 +236,13 @@ def network_policy(blueprint: Blueprint) -> Object:
     """Return the NetworkPolicy. Only this Cluster's brokers may reach the inter-broker port.
 
     `spec.networkPolicy` controls the listeners and the HTTP port. The operator and brokers can always reach the HTTP
-    port.
+    port, and the Cluster's Mirrors can always reach the listeners.
     """
     allowed = blueprint.cluster.spec.get("networkPolicy") or {}
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
+    if clients is not None:
+        clients = [*clients, {"podSelector": {"matchLabels": {LABEL_MIRRORS_INTO: blueprint.name}}}]
     if monitoring is None and blueprint.cluster.spec.get("tenants"):
         monitoring = []  # The HTTP port shows the names of all tenants' topics and groups.
     if monitoring is not None:
@@ -426,22 +433,36 @@ def merged_template(blueprint: Blueprint) -> MergedTemplate:
     return merged
 
 
+def pod_security_context(settings: OperatorSettings) -> dict[str, Any]:
+    """Return the security context of the pods that the operator creates. It meets the restricted Pod Security Standard."""
+    ids = () if settings.platform_assigns_ids else ("runAsUser", "runAsGroup", "fsGroup")
+    return {
+        "runAsNonRoot": True,
+        **dict.fromkeys(ids, USER_ID),
+        # A recursive ownership change of a large volume would add minutes to every start.
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+
+
+def container_security_context() -> dict[str, Any]:
+    """Return the security context of Strandline's containers."""
+    return {
+        "allowPrivilegeEscalation": False,
+        "readOnlyRootFilesystem": True,
+        "capabilities": {"drop": ["ALL"]},
+    }
+
+
 def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     settings = blueprint.settings
-    ids = () if settings.platform_assigns_ids else ("runAsUser", "runAsGroup", "fsGroup")
     spec: dict[str, Any] = {
         "serviceAccountName": service_account_name(blueprint),
         "automountServiceAccountToken": True,
         # Service links would add variables for every Service, and the broker could mistake them for settings.
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _SHUTDOWN_MARGIN_S,
-        "securityContext": {
-            "runAsNonRoot": True,
-            **dict.fromkeys(ids, USER_ID),
-            # A recursive ownership change of a large volume would add minutes to every start.
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": pod_security_context(settings),
         "topologySpreadConstraints": _spread(blueprint),
         "containers": [_container(blueprint)],
         "volumes": _volumes(blueprint),
@@ -501,11 +522,7 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
         "ports": ports,
         "resources": (blueprint.cluster.spec.get("pod") or {}).get("resources")
         or blueprint.settings.resources,
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-        },
+        "securityContext": container_security_context(),
         # The broker writes its incarnation id here, so the operator can tell which incarnation has exited.
         "terminationMessagePath": TERMINATION_MESSAGE_FILE,
         "terminationMessagePolicy": "File",

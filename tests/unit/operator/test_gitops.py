@@ -81,7 +81,7 @@ def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
     assert patch == {
         "data": {
             f"resource.customizations.health.strandline.io_{kind}": SCRIPT
-            for kind in ("Cluster", "Topic", "User")
+            for kind in ("Cluster", "Topic", "User", "Mirror")
         }
     }
 

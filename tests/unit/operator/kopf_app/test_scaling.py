@@ -108,6 +108,7 @@ def test_no_other_code_removes_pods_volumes_or_stateful_sets() -> None:
     known = {
         "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
         "handlers.delete": "the same",
+        "mirrors._run_copier": "the objects of a Mirror, whose pod has no state",
         "resources._apply_stateful_set": "as many places as `broker_count` says",
         "resources._execute": "kinds of `plan.REMOVABLE`",
         "rolling._restart": "a pod whose place stays, so that it comes back",

@@ -1,0 +1,153 @@
+"""`strandline mirror` for a Mirror on Kubernetes: its status, its promotion, and the process of its pod."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+import click
+
+from strandline_broker.cluster.model import MIRROR, Object
+from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError
+from strandline_cli.mirror import resource
+from strandline_cli.mirror.copier import Copier
+from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
+from strandline_cli.mirror.report import render
+from strandline_cli.mirror.spec import MirrorSpec
+from strandline_cli.output import TABLE, WIDE, confirm, print_object, printable, warn
+from strandline_operator.controller.mirror_status import STALE_AFTER_S
+from strandline_operator.kubernetes.mirror_pod import SECRETS_DIRECTORY
+from strandline_operator.validation.quantity import parse_time_ms
+
+T = TypeVar("T")
+
+
+@click.command(hidden=True)
+@click.option("--name", required=True, help="The Mirror, in the pod's namespace.")
+@click.option("--uid", required=True, help="The Mirror's UID.")
+@click.option("--cluster-id", required=True, help="The id that the target must have.")
+@click.option("--server", help="The target's address, if the Mirror has no Secret for it.")
+def serve(name: str, uid: str, cluster_id: str, server: str | None) -> None:
+    """Run the copier of a Mirror until SIGTERM. Only the operator starts this command."""
+    logging.basicConfig(
+        level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr
+    )
+    logging.getLogger("strandline_cli").setLevel(logging.INFO)
+    secrets = Path(SECRETS_DIRECTORY)
+
+    def make_copier(spec: MirrorSpec) -> Copier:
+        return Copier(
+            spec,
+            lambda: mounted_endpoint(secrets, "source"),
+            lambda: Endpoint(server) if server else mounted_endpoint(secrets, "target"),
+            target_cluster_id=cluster_id,
+        )
+
+    async def run(store: ClusterStore) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        await MirrorPod(store, name, uid, make_copier).run()
+        # The kubelet would restart a process that exits. Kubernetes deletes the pod with the Mirror.
+        await asyncio.Event().wait()
+
+    with contextlib.suppress(asyncio.CancelledError):
+        _with_store(None, run)
+
+
+@dataclass(frozen=True)
+class MirrorResource:
+    """A Mirror on Kubernetes. The commands use only the API server, so they need no access to either cluster."""
+
+    name: str
+    namespace: str | None
+
+    def show(self, output: str) -> None:
+        """Print the copier's last report, and whether it is current."""
+        _print(self._get(), output)
+
+    def promote(
+        self, names: Sequence[str], *, force: bool, yes: bool, wait: bool, timeout_s: int | None
+    ) -> None:
+        """Add topics or prefixes to `spec.promote`. No names means all topics."""
+        mirror = self._get()
+        selectors = resource.selectors_for(mirror, names, force=force)
+        if force:
+            warn(
+                "a forced promotion gives up the records that are not copied yet, and aborts open transactions"
+            )
+            confirm("Promote?", yes=yes, preview=lambda: _print(mirror, WIDE))
+        generation = _with_store(
+            self.namespace, lambda store: resource.request_promotion(store, mirror, selectors)
+        )
+        click.echo(f"mirror/{self.name}: promotion requested in spec.promote")
+
+        def show(reason: str) -> None:
+            click.echo(f"waiting: {printable(reason)}", err=True)
+
+        async def wait_for_it(store: ClusterStore) -> Object:
+            try:
+                async with asyncio.timeout(timeout_s):
+                    return await resource.wait_for_promotion(store, self.name, generation, selectors, show)
+            except TimeoutError:
+                raise click.ClickException(
+                    f"not promoted within {timeout_s} s; the request applies until you repeat the command with --cancel"
+                ) from None
+
+        if wait:
+            _print(_with_store(self.namespace, wait_for_it), WIDE if force else TABLE)
+
+    def cancel(self, names: Sequence[str]) -> None:
+        """Remove entries from `spec.promote`."""
+        mirror = self._get()
+        _with_store(self.namespace, lambda store: resource.cancel_promotion(store, mirror, names))
+        click.echo(
+            f"mirror/{self.name}: promotion removed from spec.promote; topics that are promoted by now stay so"
+        )
+
+    def _get(self) -> Object:
+        return _with_store(self.namespace, lambda store: store.get(MIRROR, self.name))
+
+
+def _print(mirror: Object, output: str) -> None:
+    name, status = mirror["metadata"]["name"], mirror.get("status") or {}
+    report = resource.report_of(mirror)
+    # The conditions are stale as well if the operator is down.
+    if report and time.time() - parse_time_ms(report["observedAt"]) / 1000 > STALE_AFTER_S:
+        warn(f"the copier has not reported since {report['observedAt']}, so the current lag is unknown")
+    if print_object(output, status, [f"mirror/{name}"]):
+        return
+    ready = resource.condition(mirror, "Ready")
+    message = ready.get("message", "the operator has not seen this Mirror yet")
+    click.echo(printable(f"mirror/{name}: Ready={ready.get('status', 'Unknown')}: {message}"))
+    if report:
+        click.echo(f"the copier's last report, of {printable(report.get('observedAt', ''))}:")
+        click.echo(render(report, partitions=output == WIDE))
+
+
+def _with_store(namespace: str | None, work: Callable[[ClusterStore], Awaitable[T]]) -> T:
+    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+
+    async def run() -> T:
+        store = await open_kubernetes_store(namespace)
+        try:
+            return await work(store)
+        except NotFound as error:
+            advice = "list them with: kubectl get mirrors.strandline.io --all-namespaces"
+            raise click.ClickException(f"{error} in namespace {store.namespace}; {advice}") from None
+        finally:
+            await store.close()
+
+    try:
+        return asyncio.run(run())
+    except StoreError as error:
+        raise click.ClickException(str(error)) from None

@@ -1,0 +1,210 @@
+"""Turns a copier's status into the report that a Mirror stores in `status.copier`. Pure.
+
+The report is the status's JSON, cut to a size that an API server can store, with totals and findings that cover everything.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import orjson
+
+from strandline_cli.mirror.spec import MirrorSpec, selects
+from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus, format_time
+from strandline_cli.output import plural
+from strandline_operator.controller.conditions import first_names
+from strandline_operator.controller.mirror_status import NOTE, PROMOTED, STALLED, WAITING
+
+# A mirror that is further behind is not ready.
+MAX_LAG_S: Final = 60
+# etcd stores at most 1.5 MiB per object, and every report is a new version of the Mirror.
+_TOPIC_BYTES: Final = 200_000
+_PARTITION_BYTES: Final = 400_000
+# The number of listed partitions in topics that have no problem and were not promoted with `force`.
+_ORDINARY_PARTITIONS: Final = 100
+_MAX_LIST: Final = 20
+_MAX_MESSAGE: Final = 1000
+# The copier retries these, and they may end without a user. Other problems are reported as stalled.
+_TRANSIENT: Final = (
+    Reason.SOURCE_UNAVAILABLE,
+    Reason.TARGET_UNAVAILABLE,
+    Reason.SOURCE_REJECTED,
+    Reason.TARGET_REJECTED,
+    Reason.TOPIC_NOT_FOUND,
+    Reason.GROUPS_NOT_COPIED,
+)
+
+
+class _Mark(NamedTuple):
+    """An end offset of the source that the copier has yet to reach, and when the source reported it."""
+
+    end: int
+    observed_ms: int
+    complete_ms: int | None
+    """The time of the newest end offset that the copier has reached."""
+
+
+class LagClock:
+    """Measures the lag in time. Offsets do not show that a mirror keeps up, because a busy source is always ahead."""
+
+    def __init__(self) -> None:
+        self._marks: dict[tuple[str, int], _Mark] = {}
+
+    def measure(self, status: MirrorStatus) -> int | None:
+        """Return N such that every record that the source had N seconds ago is copied, or None if that is unknown."""
+        marks: dict[tuple[str, int], _Mark] = {}
+        times: list[int | None] = []
+        for topic in (topic for topic in status.topics if topic.state is not TopicState.PROMOTED):
+            times += [] if topic.partitions else [None]
+            for row in topic.partitions:
+                mark = self._marks.get((topic.name, row.partition))
+                if row.source_end is not None and row.observed_ms is not None:
+                    if row.lag == 0:
+                        mark = _Mark(row.source_end, row.observed_ms, row.observed_ms)
+                    elif mark is None:
+                        mark = _Mark(row.source_end, row.observed_ms, None)
+                    elif row.copied is not None and row.copied >= mark.end:
+                        mark = _Mark(row.source_end, row.observed_ms, mark.observed_ms)
+                if mark is not None:
+                    marks[topic.name, row.partition] = mark
+                times.append(mark.complete_ms if mark is not None else None)
+        self._marks = marks
+        if not times or None in times:
+            return None
+        return max(0, status.observed_ms - min(time_ms or 0 for time_ms in times)) // 1000
+
+
+def build_report(
+    status: MirrorStatus, spec: MirrorSpec, generation: int, lag_s: int | None
+) -> dict[str, Any]:
+    """Return the value of `status.copier`."""
+    pending = [
+        topic
+        for topic in status.topics
+        if topic.state is TopicState.PROMOTING
+        or (topic.state is not TopicState.PROMOTED and selects(spec.promote, topic.name))
+    ]
+    findings = list(_findings(status, pending, lag_s))
+    topics = _listed_topics(status, {topic.name for topic in pending})
+    report = _shortened(status.to_json()) | {
+        "observedGeneration": generation,
+        "phase": _phase(status, findings, is_promoting=bool(pending), lag_s=lag_s),
+        "topicCount": len(status.topics),
+        "promotedTopics": sum(topic.state is TopicState.PROMOTED for topic in status.topics),
+        "pendingPromotions": len(pending),
+        "findings": findings,
+        "topics": topics,
+    }
+    if lag_s is not None:
+        report["lagSeconds"] = lag_s
+    if len(topics) < len(status.topics):
+        report["omittedTopics"] = len(status.topics) - len(topics)
+    return report
+
+
+def finding(reason: str, message: str, severity: str) -> dict[str, str]:
+    """Return an entry of the report's `findings`."""
+    return {"reason": str(reason), "message": message[:_MAX_MESSAGE], "severity": severity}
+
+
+def _findings(
+    status: MirrorStatus, pending: list[TopicStatus], lag_s: int | None
+) -> Iterator[dict[str, str]]:
+    if forced := [topic for topic in status.topics if topic.forced]:
+        yield finding("ForcedPromotion", _forced_message(forced), NOTE)
+    problems = status.all_problems()
+    for reason, count in Counter(problem.reason for problem in problems).items():
+        message = next(problem.message for problem in problems if problem.reason is reason)
+        severity = WAITING if reason in _TRANSIENT else STALLED
+        if reason is Reason.SETTINGS_DIFFER or (reason is Reason.SOURCE_UNAVAILABLE and status.promoted):
+            severity = NOTE
+        yield finding(reason, message + (f" (and {count - 1} more)" if count > 1 else ""), severity)
+    if pending:
+        blocker = next((f": {topic.blockers[0].message}" for topic in pending if topic.blockers), "")
+        yield finding(
+            "Promoting", f"promoting {first_names([topic.name for topic in pending])}{blocker}", WAITING
+        )
+    if status.promoted:
+        return
+    offsets = "an unknown number of offsets" if status.lag is None else plural(status.lag, "offset")
+    if not status.topics and not problems:
+        yield finding(Reason.TOPIC_NOT_FOUND, "spec.topics selects no topic of the source", WAITING)
+    elif status.topics and lag_s is None:
+        yield finding("Copying", f"the copier has not caught up since its start; {offsets} to copy", WAITING)
+    elif lag_s is not None and lag_s > MAX_LAG_S:
+        message = (
+            f"the source's records of the last {lag_s} s may be missing; the last known lag is {offsets}"
+        )
+        yield finding(Reason.LAGGING, message, WAITING)
+
+
+def _forced_message(forced: list[TopicStatus]) -> str:
+    rows = [row for topic in forced for row in topic.partitions]
+    times = [row.observed_ms for row in rows if row.observed_ms is not None]
+    text = f"{first_names([topic.name for topic in forced])}: promoted with force"
+    if not rows or len(times) < len(rows) or any(row.lag is None for row in rows):
+        return f"{text}; it is unknown which records are missing"
+    lag = plural(sum(row.lag or 0 for row in rows), "offset")
+    return (
+        f"{text} at a last known lag of {lag}; records that the source received after {format_time(min(times))} "
+        "are unknown"
+    )
+
+
+def _phase(
+    status: MirrorStatus, findings: list[dict[str, str]], *, is_promoting: bool, lag_s: int | None
+) -> str:
+    if status.promoted:
+        return PROMOTED
+    if any(entry["severity"] == STALLED for entry in findings):
+        return TopicState.STALLED.value
+    if is_promoting:
+        return TopicState.PROMOTING.value
+    if all(topic.state is TopicState.PENDING for topic in status.topics):
+        return TopicState.PENDING.value
+    return "Copying" if lag_s is None else TopicState.FOLLOWING.value
+
+
+def _listed_topics(status: MirrorStatus, pending: set[str]) -> list[dict[str, Any]]:
+    """Return the topics that fit into the report. Each has the partitions that fit, and the number of the others."""
+
+    def needs_attention(topic: TopicStatus) -> bool:
+        has_problem = bool(topic.problems) or any(row.problem for row in topic.partitions)
+        return (
+            topic.forced or has_problem or (bool(status.problems) and topic.state is not TopicState.PROMOTED)
+        )
+
+    ranked = sorted(
+        status.topics,
+        key=lambda topic: (topic.name not in pending, not needs_attention(topic), -(topic.lag or 0)),
+    )
+    listed, topic_bytes, partition_bytes, ordinary = [], _TOPIC_BYTES, _PARTITION_BYTES, _ORDINARY_PARTITIONS
+    for topic in ranked:
+        entry = _shortened(topic.to_json() | {"partitions": []})
+        if (topic_bytes := topic_bytes - len(orjson.dumps(entry))) < 0:
+            break
+        rows = sorted(topic.partitions, key=lambda row: (row.problem is None, -(row.lag or 0)))
+        if not needs_attention(topic):
+            rows = rows[:ordinary]
+            ordinary -= len(rows)
+        for row in rows:
+            if (partition_bytes := partition_bytes - len(orjson.dumps(row.to_json()))) < 0:
+                break
+            entry["partitions"].append(row.to_json())
+        entry["partitions"].sort(key=lambda row: row["partition"])
+        if omitted := len(topic.partitions) - len(entry["partitions"]):
+            entry["omittedPartitions"] = omitted
+        listed.append(entry)
+    return sorted(listed, key=lambda entry: entry["name"])
+
+
+def _shortened(fields: dict[str, Any]) -> dict[str, Any]:
+    """Cut the lists among the fields. A list of texts ends with the number of omitted entries."""
+    shortened = dict(fields)
+    for name, value in fields.items():
+        if isinstance(value, list) and len(value) > _MAX_LIST:
+            more = [f"and {len(value) - _MAX_LIST} more"] if isinstance(value[0], str) else []
+            shortened[name] = value[:_MAX_LIST] + more
+    return shortened

@@ -1,0 +1,33 @@
+"""A Mirror's copier writes only to its own Cluster."""
+
+import asyncio
+import random
+
+from tests.harness.in_process import run
+from tests.harness.mirrors import SPEC, pair
+
+from strandline_cli.mirror.copier import Copier
+
+
+def test_swapped_secrets_do_not_change_the_source(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.target.create("shop.orders")
+            copier = Copier(
+                SPEC,
+                lambda: both.target.endpoint,
+                lambda: both.source.endpoint,
+                target_cluster_id=both.target.broker.cluster_id,
+                network=both.network.of("copier"),
+                clock=both.clock,
+                rng=random.Random(0),
+            )
+            task = asyncio.create_task(copier.run())
+            await asyncio.sleep(8)
+            (problem,) = copier.status().problems
+            task.cancel()
+            await asyncio.wait([task])
+            assert f"lead to the cluster {both.source.broker.cluster_id}" in problem.message
+            assert "shop.orders" not in both.source.broker.view.topics
+
+    run(scenario())
