@@ -10,13 +10,13 @@ leaves changes only the groups near it. Nothing is stored, and no rule depends o
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate
 from typing import Final
 
-from strandline_broker.cluster.model import BrokerIdentity
+from strandline_broker.cluster.model import SLICE_SIZE, BrokerIdentity
 
 GROUP_SIZE: Final = 12
 """Divisible by the usual numbers of racks: 2, 3, 4 and 6."""
@@ -37,6 +37,39 @@ def choose_group(
     loads = _group_sums(replicas.get(broker_id, 0) for broker_id in unrolled)
     start = min(range(len(ring)), key=lambda position: (-overlaps[position], loads[position]))
     return sorted(unrolled[start : start + GROUP_SIZE])
+
+
+class SliceShares:
+    """Counts each broker's replicas of each slice while a plan moves them.
+
+    A *share* is what each member of a group has of a slice. A plan that fills one broker's share before it uses another
+    broker replaces a member of the group, instead of spreading the slice over the cluster.
+    """
+
+    def __init__(self) -> None:
+        self._replicas: dict[tuple[str, int], Counter[int]] = defaultdict(Counter)
+        self._totals: Counter[tuple[str, int]] = Counter()
+
+    def count(self, topic: str, partition: int, replicas: Collection[int], sign: int) -> None:
+        """Add (1) or subtract (-1) the replicas of a partition."""
+        key = topic, partition // SLICE_SIZE
+        self._totals[key] += sign * len(replicas)
+        for broker_id in replicas:
+            self._replicas[key][broker_id] += sign
+
+    def is_short(self, topic: str, partition: int, broker_id: int) -> bool:
+        """Return whether a broker has replicas of the partition's slice, but less than a share."""
+        key = topic, partition // SLICE_SIZE
+        return 0 < self._replicas[key][broker_id] * GROUP_SIZE < self._totals[key]
+
+    def rank(self, topic: str, partition: int, brokers: Sequence[int], *, strict: bool) -> list[int]:
+        """Return the brokers that are short of a share, then those outside the slice, then, unless `strict`, the rest."""
+        held = self._replicas[topic, partition // SLICE_SIZE]
+        short = [broker_id for broker_id in brokers if self.is_short(topic, partition, broker_id)]
+        others = [
+            broker_id for broker_id in brokers if broker_id not in short and not (strict and held[broker_id])
+        ]
+        return short + sorted(others, key=lambda broker_id: held[broker_id] > 0)
 
 
 def _group_sums(values: Iterable[int]) -> list[int]:

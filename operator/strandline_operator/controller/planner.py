@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.cluster import transitions
+from strandline_broker.cluster.broker_groups import SliceShares, uses_groups
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import BrokerIdentity, Move, PartitionSet
 from strandline_broker.cluster.placement import (
@@ -270,6 +271,7 @@ class _Draft:
         self._counts = Load()
         self._stored: Counter[int] = Counter()
         self._held: Counter[tuple[int, str]] = Counter()
+        self._slices = SliceShares() if uses_groups(len(self._remaining)) else None
         self.load = defaultdict(float, {b: _quantize(load) for b, load in loads.other.items()})
         """The load of each broker while the preferred replicas lead."""
         self._load_ceiling = math.inf
@@ -556,6 +558,10 @@ class _Draft:
     ) -> int | None:
         """Return the first of `targets` that can hold the replica and meets the stage's requirements."""
         share = self._share[partition.topic]
+        if self._slices is not None:
+            # Spreading each topic over all brokers would dissolve the groups.
+            targets = self._slices.rank(partition.topic, partition.number, targets, strict=stage.worth > 0)
+            stage = stage._replace(off_share=-math.inf)
         if self._held[source, partition.topic] - share <= stage.off_share:
             return None
         bytes_, replica = partition.stored * self._per_byte, self._per_replica
@@ -664,7 +670,7 @@ class _Draft:
                 self._record_move(partition, _ORDER)
 
     def _best(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
-        """Return the best broker for a replica, by free space, separation, being in sync already, load and fullness."""
+        """Return the best broker for a replica, by free space, separation, being in sync, load, group and fullness."""
         sharing, room = self._domains.sharing(others), self._room
         return min(
             targets,
@@ -673,6 +679,7 @@ class _Draft:
                 sharing(b),
                 b not in partition.in_sync,
                 self.load[b] if partition.busy else 0.0,
+                self._slices is not None and not self._slices.is_short(partition.topic, partition.number, b),
                 self._fullness(b),
             ),
         )
@@ -707,6 +714,8 @@ class _Draft:
 
     def _count(self, partition: _Partition, sign: int) -> None:
         self._counts.count(partition.after, sign)
+        if self._slices is not None:
+            self._slices.count(partition.topic, partition.number, partition.after, sign)
         for broker_id in partition.after:
             self._stored[broker_id] += sign * partition.stored
             self._held[broker_id, partition.topic] += sign
