@@ -222,6 +222,27 @@ def test_replicas_that_are_all_damaged_in_different_places_lose_nothing(tmp_path
     run(scenario())
 
 
+@pytest.mark.parametrize(("position", "source"), [(8, "its own records"), (HEADER_SIZE, "broker")])
+def test_a_batch_that_contains_the_log_start_is_repaired(tmp_path, position, source):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3, config=CONFIG)
+            leader = await three.in_sync(3)
+            async with three.client(leader) as client:
+                for values in ((b"deleted", b"kept"), (b"next",)):
+                    await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: batch(*values)}))
+            await leader.replicas.find(TOPIC, 0).delete_records(1)
+            await until(lambda: all(three.partition(number).log.start_offset for number in three.brokers))
+            inode = segment_with(three, leader.config.broker_id, b"kept")
+            intact = bytes(inode.data)
+            inode.flip(position)
+            await scrub(three)
+            assert inode.data == intact
+            assert repairs(leader)[0].startswith(f"records 0 to 1 from {source}")
+
+    run(scenario())
+
+
 def test_the_bucket_repairs_records_that_are_damaged_on_every_volume(tmp_path):
     async def scenario():
         async with trio(tmp_path, bucket=MemoryStore()) as three:

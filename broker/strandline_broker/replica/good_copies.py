@@ -185,7 +185,7 @@ def restored_header(log: Log, damaged: DamagedRange, data: bytes) -> bytes | Non
     header = read_header(data)
     last_base_offset = damaged.end_offset - header.last_offset_delta - 1
     base_offset = damaged.first_offset if damaged.first_offset == last_base_offset else header.base_offset
-    epoch = log.epochs.epoch_of(base_offset)
+    epoch = log.epochs.epoch_of(max(base_offset, log.start_offset))  # no epoch is kept below the log start
     if epoch < 0 or not damaged.first_offset <= base_offset <= last_base_offset:
         return None
     return _UNCHECKED_FIELDS.pack(base_offset, len(data) - LOG_OVERHEAD, epoch, MAGIC) + data[CRC_OFFSET:]

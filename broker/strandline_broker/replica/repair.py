@@ -212,7 +212,10 @@ class Repairs(DamageWatcher):
         if (batch := restored_header(log, damaged, data)) is not None:
             await self._patch(log, segment, damaged, batch, "its own records")
             return
-        found = await read_replacement(damaged, sources)
+        # If the log start lies inside a batch, a source returns that batch only for an offset from the log start on.
+        first_offset = max(damaged.first_offset, min(log.start_offset, damaged.end_offset - 1))
+        wanted = damaged._replace(first_offset=first_offset)
+        found = await read_replacement(wanted, sources)
         # If compaction has changed the first source's copy, another source may still match.
         for first in range(1, len(sources) + 1):
             if isinstance(found, Missing):
@@ -223,7 +226,7 @@ class Repairs(DamageWatcher):
             if first == len(sources):
                 await self._copy_again(partition, damaged, sources)
                 return
-            found = await read_replacement(damaged, sources[first:] + sources[:first])
+            found = await read_replacement(wanted, sources[first:] + sources[:first])
         if _is_current(log, segment, damaged) and _is_uncommitted(partition, damaged):
             self._drop_uncommitted(partition, damaged)
         elif found is Missing.NO_COPY and partition.is_leader:
