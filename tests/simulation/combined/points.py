@@ -15,7 +15,9 @@ from tests.harness.points.cluster import restore
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.history import GroupPartition, History, Outcome, Seen, Transaction
+from tests.simulation.faults import CLOCK_OFF_MS
 
+from strandline_broker.cluster import restore_points
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
 from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.tiering.points.attempt import Attempt
@@ -112,7 +114,8 @@ class Points(Feature):
                 loop.time(), confirmed, dict(self.journal.delete_requests)
             )
 
-        return [(Attempt, "_prepare", observed)]
+        # Clocks may differ by two hours. A point would then count as expired, which correctly stalls its restore.
+        return [(Attempt, "_prepare", observed), (restore_points, "MIN_LIFETIME_MS", 3 * CLOCK_OFF_MS)]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
