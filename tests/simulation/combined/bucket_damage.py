@@ -19,7 +19,7 @@ from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.log import retention, scan
 from strandline_broker.tiering import scrub
 from strandline_broker.tiering.uploader import FileSource
-from strandline_tiered.keys import ClaimName, PartitionKeys, parse_key
+from strandline_tiered.keys import ClaimName, ManifestName, PartitionKeys, parse_key
 from strandline_tiered.manifest import Entry, PageRef
 
 if TYPE_CHECKING:
@@ -204,6 +204,26 @@ class BucketDamage(Feature):
             ):
                 self.journal.event(f"{short(key)} is put back")
                 del self._bucket.damaged[key]
+        for key in [key for key in self._bucket.damaged if self._is_only_description(key)]:
+            self.journal.event(f"{short(key)} is put back")
+            del self._bucket.damaged[key]
+
+    def _is_only_description(self, key: str) -> bool:
+        """Whether this is a manifest that its leader can no longer write again, and that no successor can rebuild.
+
+        That applies to a log which was compacted and is no longer a whole compacted log (design 7.9).
+        """
+        parsed = parse_key(key)
+        if parsed is None or not isinstance(parsed.name, ManifestName):
+            return False
+        return any(
+            replica.log.compaction.superseded_below > replica.log_start_offset
+            and not (replica.log.config.compact and replica.log.start_offset <= replica.log_start_offset)
+            for partition in self.world.live_partitions({parsed.topic.topic})
+            if partition.name[1] == parsed.partition
+            and partition.state.leader_epoch > parsed.name.leader_epoch
+            for replica in partition.in_sync.values()
+        )
 
     def _unrepaired(self) -> Iterator[str]:
         """Yield the damaged objects that a reader or a restore would still need."""
