@@ -23,7 +23,7 @@ from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.spec import MirrorSpec
-from strandline_cli.output import TABLE, WIDE, confirm, print_object, printable, warn
+from strandline_cli.output import WIDE, confirm, print_object, printable, warn
 from strandline_operator.controller.mirror_status import STALE_AFTER_S
 from strandline_operator.kubernetes.mirror_pod import SECRETS_DIRECTORY
 from strandline_operator.validation.quantity import parse_time_ms
@@ -104,7 +104,8 @@ class MirrorResource:
                 ) from None
 
         if wait:
-            _print(_with_store(self.namespace, wait_for_it), WIDE if force else TABLE)
+            # The conditions are omitted, because the operator may not have seen this report yet.
+            click.echo(render(resource.report_of(_with_store(self.namespace, wait_for_it)), partitions=force))
 
     def cancel(self, names: Sequence[str]) -> None:
         """Remove entries from `spec.promote`."""

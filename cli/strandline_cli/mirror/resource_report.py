@@ -97,6 +97,8 @@ def build_report(
         "findings": findings,
         "topics": topics,
     }
+    if status.promoted and any(topic.forced for topic in status.topics):
+        del report["lag"]  # zero would suggest that nothing was lost
     if lag_s is not None:
         report["lagSeconds"] = lag_s
     if len(topics) < len(status.topics):

@@ -65,6 +65,7 @@ def test_phases_and_findings():
     lost = (Problem(Reason.SOURCE_UNAVAILABLE, "no response"),)
     promoting = replace(SPEC, promote=SPEC.topics)
     promoted = topic(state=TopicState.PROMOTED, copied=3, forced=True)
+    assert "lag" not in build_report(MirrorStatus(NOW_MS, (promoted,)), SPEC, 1, None)
     assert findings(topic()) == ("Following", {})
     assert findings(topic(), lag_s=None) == ("Copying", {"Copying": "Waiting"})
     assert findings(topic(), lag_s=61, problems=lost)[1] == {
