@@ -100,7 +100,7 @@ def test_a_forced_promotion_reports_the_last_known_lag_after_a_restart_without_t
             assert topic.forced
             assert [(entry.lag, entry.open_transaction) for entry in topic.partitions] == [(0, 0), (2, None)]
             assert all(lost_ms - 4000 < entry.observed_ms <= lost_ms for entry in topic.partitions)
-            text = report.render(status)
+            text = report.render(status.to_json())
             assert f"{ORDERS}-1: the lag was 2 (offsets 0 to 1) at " in text
             assert "later records are unknown" in text
             assert "group offsets may be old" in text
