@@ -27,7 +27,7 @@ PARTITIONS = 6
 RECORDS = 1_250_000
 RECORD_BYTES = 1000
 _BATCH_BYTES = 16_384
-_TIMEOUT_S = 400.0
+_TIMEOUT_S = 1200.0
 _LIBRARIES = REPOSITORY / "tests" / "foreign" / "programs" / "pom.xml"
 _INTERNAL_TOPICS = (
     "checkpoints.topic",

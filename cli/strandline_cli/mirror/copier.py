@@ -168,7 +168,7 @@ class Copier:
             if problem and not any(problem.reason == other.reason in UNAVAILABLE for other in problems):
                 problems.append(problem)
         topics = tuple(progress.topic_status(mirror, topic, now) for topic in mirror.topics.values())
-        if not topics and mirror.source.id is not None and mirror.target.id is not None and not problems:
+        if not topics and all(side in mirror.attempted and not mirror.problem(side) for side in Side):
             message = "the source has no selected topic that the copier may describe; check spec.topics and the ACLs"
             problems.append(Problem(Reason.TOPIC_NOT_FOUND, message))
         return MirrorStatus(

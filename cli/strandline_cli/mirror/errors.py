@@ -14,10 +14,9 @@ _DENIED: Final = frozenset(
         ErrorCode.TOPIC_AUTHORIZATION_FAILED,
         ErrorCode.GROUP_AUTHORIZATION_FAILED,
         ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
-        ErrorCode.SASL_AUTHENTICATION_FAILED,
-        ErrorCode.UNSUPPORTED_SASL_MECHANISM,
     }
 )
+_LOGIN_FAILED: Final = (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
 _TEMPORARY: Final = frozenset(
     {
         ErrorCode.NETWORK_EXCEPTION,
@@ -67,6 +66,10 @@ class RequestError(Exception):
         """Return the problem to report. `subject` names what the request was for."""
         prefix = f"{subject}: " if subject else ""
         is_source = self.side is Side.SOURCE
+        if self.code in _LOGIN_FAILED:
+            return Problem(
+                Reason.ACCESS_DENIED, f"{prefix}the login to the {self.side} failed: {self}; check sasl.*"
+            )
         if self.code in _DENIED:
             return Problem(
                 Reason.ACCESS_DENIED,
