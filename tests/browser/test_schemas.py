@@ -20,8 +20,8 @@ from tests.harness.schema_registry import FakeRegistry, framed
 from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.browser
-START_MS = (time.time_ns() // 10**9 + 3000) * 1000
-"""Later than the transaction markers, whose timestamps also count in a search by time."""
+START_MS = (time.time_ns() // 10**9 - 3600) * 1000
+"""Earlier than the transaction markers, whose timestamps must not end a search by time."""
 
 
 @pytest.fixture(scope="module")
@@ -51,9 +51,10 @@ def search(page: Page, label: str, text: str) -> None:
     page.keyboard.press("Enter")
 
 
-def export(page: Page) -> list[dict]:
-    with page.expect_download() as download:
+def export(page: Page, name: str) -> list[dict]:
+    with page.expect_download(timeout=120_000) as download:
         page.get_by_role("button", name="Export").click()
+    assert download.value.suggested_filename == name
     return [json.loads(line) for line in Path(download.value.path()).read_text().splitlines()]
 
 
@@ -70,7 +71,7 @@ def test_records_of_all_formats_and_both_versions_are_shown_and_found_by_a_field
         keys(page).click()
         expect(records(page).locator("pre")).to_contain_text(str(FIRST_ID + 2))
         expect(records(page).locator("pre")).to_contain_text(ORDERS[2]["note"])
-    assert [(line["key"], line["value"]) for line in export(page)] == [(2, ORDERS[2])]
+    assert [(line["key"], line["value"]) for line in export(page, "json-orders.jsonl")] == [(2, ORDERS[2])]
     page.get_by_label("Fields").clear()
     search(page, "Key", "1")
     expect(keys(page)).to_have_text(["long1"])
@@ -85,6 +86,23 @@ def test_records_of_all_formats_and_both_versions_are_shown_and_found_by_a_field
     expect(records(page).first).to_contain_text("The registry has no schema 999")
     expect(records(page).first.locator("pre")).to_contain_text("00 00 00 03 e7 ff")
     assert page.locator("main img").count() == 0
+
+
+def test_an_export_has_every_page_and_its_name_shows_that_it_reached_the_limit(shop, page: Page) -> None:
+    bootstrap, url = shop
+    strandline("topics", "create", "numbers", "--partitions", 2, "--server", bootstrap)
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True})
+    for number in range(10_001):
+        producer.produce("numbers", b"%d" % number, partition=int(number % 8 == 0))
+    assert producer.flush(60) == 0
+    page.goto(url)
+    visit(page, "topics/numbers/records?partition=1")
+    assert [int(line["value"]) for line in export(page, "numbers.jsonl")] == list(range(10_000, -1, -8))
+    visit(page, "topics/numbers/records?start=oldest")
+    expect(page.get_by_role("status").filter(has_text="oldest first")).to_be_visible()
+    values = [line["value"] for line in export(page, "numbers-incomplete.jsonl")]
+    assert len(values) == len(set(values)) == 10_000
+    expect(page.get_by_text("The export is incomplete, with 10,000 records")).to_be_visible()
 
 
 def write_transactions(bootstrap: str) -> None:
@@ -166,7 +184,8 @@ def test_the_command_skips_only_the_record_after_a_marker_also_when_it_runs_twic
     expect(keys(page)).to_have_text(["last-0", "third-0", "second-0", "first-0"])
     page.get_by_label("Aborted records").check()
     expect(records(page).filter(has=page.locator(".tag.bad")).locator(".key")).to_have_text(["aborted-0"])
-    exported = [(line["offset"], len(line["value"]), line.get("transaction")) for line in export(page)]
+    lines = export(page, "ledger.jsonl")
+    exported = [(line["offset"], len(line["value"]), line.get("transaction")) for line in lines]
     assert exported == [(7, 10_000, None), (5, 2, "aborted"), (3, 2, None), (2, 2, None), (0, 2, None)]
     search(page, "Until", str(START_MS + 2000))
     expect(keys(page)).to_have_text(["third-0", "second-0", "first-0"])

@@ -384,7 +384,12 @@ def _record_filter(decoder: Decoder, key: str | None, headers: Sequence[str]) ->
         raise click.UsageError(f"--key: {error}") from None
 
     def is_wanted(message: Message) -> bool:
+        has_warned = decoder.key_failure is not None
         if wanted_key is not None and not decoder.has_key(message.key(), wanted_key):
+            if decoder.key_failure is not None and not has_warned:
+                warn(
+                    printable(f"--key may miss records, because a key is not decoded: {decoder.key_failure}")
+                )
             return False
         present = _headers(message) if pairs else []
         return all(

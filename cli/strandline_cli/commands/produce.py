@@ -558,8 +558,12 @@ def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> 
 def _encoded(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:
     """Return the key or the value. One that `consume` could not decode is sent as it was stored."""
     data = _json_bytes(fields, name)
-    if encoder is None or data is None or f"{name}Base64" in fields or f"{name}Error" in fields:
+    if encoder is None or f"{name}Base64" in fields or f"{name}Error" in fields:
         return data
+    if data is None:
+        if name not in fields or fields.get(f"{name}Schema") is None:
+            return None
+        data = b"null"  # A null that a schema decoded is not a tombstone.
     return encoder.field(name, fields[name], data, fields.get(f"{name}Schema"))
 
 

@@ -49,6 +49,9 @@ SEARCH_S: Final = 2.0
 MAX_CANDIDATES: Final = 5_000
 """Matches that a search holds in memory, across partitions, before it merges them into a page."""
 _MAX_WINDOW: Final = 50_000
+LOOKAHEAD_OFFSETS: Final = 1_000
+"""Producers set timestamps, so earlier records may follow a partition's first record at the end time. A search looks this
+far for them."""
 _MAX_LINE_BYTES: Final = 8 << 10
 """A page of an export omits longer lines, and the browser requests each of them separately."""
 _MAX_OVERRUNS: Final = 2
@@ -82,7 +85,7 @@ class Search:
     """Text in the key, the value or a header. The case of ASCII letters is ignored."""
     conditions: Sequence[filters.Condition] = ()
     until_ms: int | None = None
-    """The search ends before each partition's first record with this timestamp or a later one."""
+    """Only records with an earlier timestamp match."""
     uncommitted: bool | None = None
     """Whether to include aborted and open transactions. None leaves that to the user's `isolation.level`."""
     is_export: bool = False
@@ -97,6 +100,8 @@ class Search:
 
     def select(self, message: Message) -> Json | None:
         """Return the preview of a record, or its line for an export, if it passes the filters."""
+        if self.until_ms is not None and message.timestamp()[1] >= self.until_ms:
+            return None
         if self.key is not None and not self.decoder.has_key(message.key(), self.key):
             return None
         headers = read_headers(message)
@@ -108,6 +113,8 @@ class Search:
             and not is_text(value.data or b"")
         ):
             self.undecoded[value.error] = None
+        if key.error and not self.undecoded and any(rule.path[0] == filters.KEY for rule in self.conditions):
+            self.undecoded[key.error] = None
         contents = key.json or key.data, value.json or value.data
         if wanted := self.text.lower():
             pairs = (name.encode() + b"=" + (data or b"") for name, data in headers or ())
@@ -179,9 +186,11 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     online, offline = _partitions(admin, topic, wanted.partition)
     uncommitted = not target.reads_committed if wanted.uncommitted is None else wanted.uncommitted
     ends = list_offsets(admin, [(topic, number) for number in online], "latest", committed=not uncommitted)
-    if wanted.until_ms is not None:
-        stops = list_offsets(admin, ends, wanted.until_ms)
-        ends |= {partition: min(at, ends[partition]) for partition, at in stops.items() if at >= 0}
+    stops = {} if wanted.until_ms is None else list_offsets(admin, ends, wanted.until_ms)
+    stops = {
+        partition: at for partition, at in stops.items() if 0 <= at < ends[partition] - LOOKAHEAD_OFFSETS
+    }
+    ends |= {partition: at + LOOKAHEAD_OFFSETS for partition, at in stops.items()}
     # The newest records can be read even if the earliest offset is unknown, because the bucket is unavailable.
     starts = dict.fromkeys(ends, 0) | known_offsets(admin, ends, "earliest")
     bounds = {
@@ -204,6 +213,8 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     records = scan.take_page()
     if uncommitted and records:
         _mark_transactions(target, admin, topic, records)
+    # A search by time starts at the next record, so it needs no warning.
+    warnings = clamps if wanted.position.kind is positions.Kind.OFFSET else []
     return {
         "records": records,
         "origin": {str(number): offset for number, offset in origin.items()},
@@ -212,10 +223,24 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
         "searched": sum(abs(scan.cursor[number] - offset) for number, offset in origin.items()),
         "remaining": scan.remaining(),
         "offline": offline,
-        "undecoded": next(iter(wanted.undecoded), None),
-        # A search by time starts at the next record, so it needs no warning.
-        "warnings": clamps if wanted.position.kind is positions.Kind.OFFSET else [],
+        "undecoded": next(iter(wanted.undecoded), wanted.decoder.key_failure),
+        "warnings": warnings + _disorder_warnings(topic, records, stops),
     }
+
+
+def _disorder_warnings(
+    topic: str, records: Sequence[Json], stops: Mapping[positions.Partition, int]
+) -> list[str]:
+    """Warn if a match follows the offset of the end time in a partition that is not searched to its end."""
+    for record in records:
+        stop = stops.get((topic, record["partition"]))
+        if stop is not None and record["offset"] > stop:
+            warning = (
+                f"the timestamps of partition {record['partition']} are out of order, and it is searched only before "
+                f"offset {stop + LOOKAHEAD_OFFSETS}; clear Until to search all of it"
+            )
+            return [warning]
+    return []
 
 
 def _settings(*, uncommitted: bool) -> Json:

@@ -1,6 +1,6 @@
 """Avro as the JSON that people write: a union's value has no wrapper, bytes are Base64, and times are ISO 8601.
 
-A union of several named types keeps the wrapper of Avro's JSON encoding, `{"shop.Refund": {...}}`, because the value alone
+A union of several records keeps the wrapper of Avro's JSON encoding, `{"shop.Refund": {...}}`, because the value alone
 may not identify the type. Encoding accepts that wrapper for every union.
 """
 
@@ -52,6 +52,31 @@ def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
     return run
 
 
+def _mark_floats(schema: Any) -> Any:
+    """Return a schema in which each float has the logical type `float`, so that `_shorten_float` reads it."""
+    match schema:
+        case "float" | {"type": "float"}:
+            own = schema if isinstance(schema, dict) else {}
+            return {**own, "type": "float", "logicalType": "float"}
+        case list():
+            return [_mark_floats(branch) for branch in schema]
+        case {"type": "record" | "error", "fields": fields}:
+            return {**schema, "fields": [{**field, "type": _mark_floats(field["type"])} for field in fields]}
+        case dict():
+            return schema | {
+                name: _mark_floats(schema[name]) for name in ("items", "values") if name in schema
+            }
+    return schema
+
+
+def _shorten_float(value: float, *_: Any) -> float:
+    """Return the shortest number that is stored as the same 32 bits: 19.99 instead of 19.989999771118164."""
+    stored = struct.pack("<f", value)
+    candidates = (float(f"{value:.{digits}g}") for digits in range(6, 10))
+    return next((number for number in candidates if struct.pack("<f", number) == stored), value)
+
+
+LOGICAL_READERS["float-float"] = _shorten_float
 LOGICAL_READERS.update({name: _or_stored_value(read) for name, read in LOGICAL_READERS.items()})
 
 
@@ -70,7 +95,7 @@ class Avro:
 
     def _parse(self, schema: Any) -> Any:
         # Registries have accepted invalid defaults, such as null for a string. Decoding needs no defaults.
-        return fastavro.parse_schema(schema, self._named, _ignore_default_error=True)
+        return fastavro.parse_schema(_mark_floats(schema), self._named, _ignore_default_error=True)
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""

@@ -120,6 +120,10 @@ def _authorization(values: dict[str, str]) -> str | None:
         return None
     if ":" not in user_info:
         raise ValueError(f"{_USER_INFO} must be USER:PASSWORD")
+    if user_info[0] == user_info[-1] and user_info[0] in "\"'":
+        raise ValueError(
+            f"{_USER_INFO} is in quotes, which are part of a value in a properties file; remove them"
+        )
     return f"Basic {base64.b64encode(user_info.encode()).decode()}"
 
 

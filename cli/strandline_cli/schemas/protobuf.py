@@ -3,7 +3,7 @@
 Registries serve `.proto` text. Not all of them can serve descriptors instead, so `protoc` compiles the text here.
 
 The data begins with the path to its message in the schema: a count and that many indexes, as zigzag varints. A count of
-zero stands for the first message.
+zero stands for the first message. The indexes count the messages that the text declares, as Confluent's Java client does.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import json
 import os
 import re
 from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final
@@ -52,20 +53,24 @@ class Protobuf:
     def __init__(self, schema: Schema, scratch: Path) -> None:
         self._pool = descriptor_pool.DescriptorPool()
         files = _compile(_sources(schema), scratch)
+        root = files[-1]
+        self._names = {path: name for path, name, _ in _messages(root.message_type, root.package)}
+        # Other clients take the indexes from a descriptor, in which the entry type of each map is a nested message.
+        compiled = _messages(root.message_type, root.package, counts_maps=True)
+        self._readable = {path: name for path, name, _ in compiled} | self._names
         for file in files:
             for _, _, message in _messages(file.message_type, file.package):
                 if message.options.no_standard_descriptor_accessor and message.name.endswith("Entry"):
                     message.options.map_entry = True
             self._pool.Add(file)
-        self._names = {path: name for path, name, _ in _messages(files[-1].message_type, files[-1].package)}
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""
         stream = io.BytesIO(data)
         path = tuple(_read_index(stream) for _ in range(_read_index(stream))) or (0,)
-        if path not in self._names:
+        if (name := self._readable.get(path)) is None:
             raise SchemaError(f"the schema has no message with the indexes {list(path)}")
-        message = self._new_message(self._names[path])
+        message = self._new_message(name)
         message.ParseFromString(stream.read())
         found = json_format.MessageToDict(
             message,
@@ -78,7 +83,7 @@ class Protobuf:
         message.DiscardUnknownFields()
         if unknown_bytes := size - message.ByteSize():
             found["@unknownFieldBytes"] = unknown_bytes
-        return exact_json.dumps(_in_schema_order(found, message.DESCRIPTOR)), self._names[path]
+        return exact_json.dumps(_in_schema_order(found, message.DESCRIPTOR)), name
 
     def encode(self, text: bytes, message: str) -> bytes:
         """See `Format.encode`."""
@@ -90,14 +95,24 @@ class Protobuf:
         path = paths[0] if message else (0,)
         if path not in self._names:
             raise SchemaError("the schema has no message")
-        parsed = json_format.ParseDict(
-            json.loads(text), self._new_message(self._names[path]), descriptor_pool=self._pool
-        )
+        name, value = self._names[path], json.loads(text, parse_float=_parse_float)
+        # The library would read an empty array or string as a message without fields.
+        if not isinstance(value, dict) and not name.startswith("google.protobuf."):
+            raise SchemaError(f"expected {name} as a JSON object")
+        parsed = json_format.ParseDict(value, self._new_message(name), descriptor_pool=self._pool)
         indexes = (0,) if path == (0,) else (len(path), *path)
         return b"".join(map(_index_bytes, indexes)) + bytes(parsed.SerializeToString())
 
     def _new_message(self, name: str) -> Any:
         return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))()
+
+
+def _parse_float(digits: str) -> float | int:
+    """Parse a number with a point or an exponent. A float would round a 64-bit integer that is written this way."""
+    number = float(digits)
+    if 2**53 <= abs(number) <= 2**64 and (exact := Decimal(digits)) == int(exact):
+        return int(exact)
+    return number
 
 
 def _in_schema_order(found: Any, descriptor: Any) -> Any:
@@ -108,13 +123,19 @@ def _in_schema_order(found: Any, descriptor: Any) -> Any:
 
 
 def _messages(
-    messages: Iterable[Any], scope: str, path: tuple[int, ...] = ()
+    messages: Iterable[Any], scope: str, path: tuple[int, ...] = (), *, counts_maps: bool = False
 ) -> Iterator[tuple[tuple[int, ...], str, Any]]:
-    """Yield the indexes, the full name and the descriptor of each message, including nested ones."""
-    for index, message in enumerate(messages):
+    """Yield the indexes, the full name and the descriptor of each message, including nested ones.
+
+    The entry types that protoc adds for maps are omitted, and have an index only with `counts_maps`.
+    """
+    counted = (message for message in messages if counts_maps or not message.options.map_entry)
+    for index, message in enumerate(counted):
+        if message.options.map_entry:
+            continue
         name = f"{scope}.{message.name}".lstrip(".")
         yield (*path, index), name, message
-        yield from _messages(message.nested_type, name, (*path, index))
+        yield from _messages(message.nested_type, name, (*path, index), counts_maps=counts_maps)
 
 
 def _read_index(stream: io.BytesIO) -> int:

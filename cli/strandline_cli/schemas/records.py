@@ -46,6 +46,8 @@ class Decoder:
         self.is_active = codec is not None or key_type is not None
         self._max_overruns = max_overruns
         self._overruns: Counter[int | None] = Counter()
+        self.key_failure: str | None = None
+        """The first reason why `has_key` could not decode a key, which may have been the wanted one."""
 
     def key(self, data: bytes | None) -> Part:
         """Decode a key. Most topics with a schema have text keys, so text is not a failure."""
@@ -86,6 +88,7 @@ class Decoder:
             return data == wanted
         part = self.key(data)
         if part.json is None:
+            self.key_failure = self.key_failure or part.error
             return False
         try:
             return part.shown == wanted or bool(exact_json.loads(part.json) == exact_json.loads(wanted))

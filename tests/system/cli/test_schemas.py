@@ -6,6 +6,7 @@ import base64
 import json
 import ssl
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,7 +20,7 @@ from tests.harness.schema_records import FORMATS, ORDERS, Orders
 from tests.harness.schema_registry import FakeRegistry, framed, reference
 
 from strandline_cli.client.connection import Target
-from strandline_cli.console import skipping
+from strandline_cli.console import records, skipping
 from strandline_cli.schemas import codec
 from strandline_cli.schemas.options import open_registry
 from strandline_cli.schemas.records import Decoder
@@ -106,6 +107,44 @@ def test_lines_are_encoded_until_one_does_not_fit_and_bad_records_are_shown_with
         assert reason in result.stderr
 
 
+def test_a_decoded_null_does_not_become_a_tombstone(shop):
+    schema_id = shop.registry.register("notes-value", ["null", "string"])
+    stdin = '{"value": null, "valueSchema": {"id": 1}}\n{"value": null}'
+    strandline("produce", "notes", "--json", "--partition", 0, *shop.decode, stdin=stdin)
+    first, second = lines(strandline("consume", "notes", "--json", *shop.server))
+    assert (first["value"].encode(), second["value"]) == (framed(schema_id, b"\0"), None)
+
+
+def search(shop, topic: str, body: dict, decoder: codec.Codec | None = None) -> dict:
+    target = Target(shop.cluster.bootstrap, Path(), {})
+    wanted = records.parse_search(topic, {"from": "beginning", **body}, 0, decoder)
+    return records.search(target, target.admin(), wanted)
+
+
+def test_a_search_by_key_reports_keys_that_it_cannot_decode(shop, monkeypatch):
+    monkeypatch.setattr(records, "SEARCH_S", 600)
+    line = json.dumps({"keyBase64": base64.b64encode(framed(999, b"\x02a")).decode(), "value": "{}"})
+    strandline("produce", "lost", "--json", *shop.server, stdin=f"{line}\n{line}")
+    reason = "the registry has no schema 999"
+    assert invoke("consume", "lost", "--key", "a", *shop.decode).stderr.count(reason) == 1
+    with codec.Codec(Registry(shop.registry.url)) as shared:
+        for body in ({"key": "a"}, {"fields": "@key = a"}):
+            assert search(shop, "lost", body, shared)["undecoded"] == reason
+
+
+def test_an_end_time_finds_records_that_are_out_of_order(shop, monkeypatch):
+    monkeypatch.setattr(records, "SEARCH_S", 600)
+    until_ms = time.time_ns() // 10**6 - 60_000
+    stdin = "\n".join(json.dumps({"value": "", "timestamp": until_ms + ms}) for ms in (-3, 0, -2, 1, -1))
+    strandline("produce", "late", "--json", "--partition", 0, *shop.server, stdin=stdin)
+    page = search(shop, "late", {"until": f"@{until_ms}"})
+    assert ([record["offset"] for record in page["records"]], page["warnings"]) == ([0, 2, 4], [])
+    monkeypatch.setattr(records, "LOOKAHEAD_OFFSETS", 2)
+    page = search(shop, "late", {"until": f"@{until_ms}", "from": "end", "backward": True})
+    assert [record["offset"] for record in page["records"]] == [2, 0]
+    assert "out of order, and it is searched only before offset 3" in page["warnings"][0]
+
+
 def test_produce_needs_a_registered_subject_and_never_skips_encryption(shop):
     shop.registry.register("cards-value", '"string"', ruleSet={"domainRules": [{"type": "ENCRYPT"}]})
     for topic, message in (("unknown", "has no subject unknown-value"), ("cards", "a rule that encrypts")):
@@ -163,6 +202,7 @@ def test_the_password_comes_from_a_file_and_goes_only_to_a_trusted_registry(tmp_
             registry.url, f"{trust}basic.auth.user.info=ada:s3cret2"
         )
         assert "must be USER:PASSWORD" in failure(registry.url, "basic.auth.user.info=s3cret")
+        assert "is in quotes" in failure(registry.url, 'basic.auth.user.info="ada:s3cret"')
         assert "must not contain a password" in failure(registry.url.replace("//", "//ada:s3cret@"), trust)
         file.write_text(f"{trust}basic.auth.user.info=ada:s3cret")
         assert open_registry(registry.url, file).by_id(1).text == '"string"'

@@ -34,6 +34,15 @@ def avro(schema) -> Avro:
         (["null", "double", "long"], "9007199254740993", ("long", 2**53 + 1)),
         (["null", "string"], "null", None),
         (["bytes", "string"], '"abcd"', "abcd"),
+        ("float", "19.99", 19.99),
+        (
+            {"type": "array", "items": ["null", {"type": "float"}]},
+            '[0.1,null,"NaN"]',
+            [0.1, None, float("nan")],
+        ),
+        ({**PAID, "fields": [{"name": "n", "type": "float"}]}, '{"n":16777216.0}', {"n": 2.0**24}),
+        ("double", "19.989999771118164", 19.989999771118164),
+        (["null", {"type": "array", "name": "tags", "items": "int"}], "[1]", [1]),
         ("double", '"-Infinity"', float("-inf")),
         ({"type": "fixed", "name": "F", "size": 2}, '"AP8="', b"\0\xff"),
         (MONEY, "-123456789012345678901234567890.10", Decimal("-123456789012345678901234567890.10")),
@@ -120,6 +129,18 @@ def test_protobuf_has_built_in_imports_nested_messages_and_confluents_maps(tmp_p
     for data in (b"", b"\x01", b"\x02\x08", b"\xfe\xff\xff\xff\x0f"):
         with pytest.raises(SchemaError, match="indexes"):
             schema.decode(data)
+
+
+def test_a_map_field_takes_up_no_protobuf_message_index(tmp_path):
+    text = 'syntax = "proto3"; message A { map<string, int32> m = 1; message B { int64 n = 1; } }'
+    schema = Protobuf(Schema(1, PROTOBUF, text), tmp_path)
+    declared, compiled = b"\x04\x00\x00\x08\x07", b"\x04\x00\x02\x08\x07"
+    assert schema.encode(b'{"n": 7}', "B") == declared
+    assert schema.decode(declared) == schema.decode(compiled) == (b'{"n":"7"}', "A.B")
+    assert schema.decode(schema.encode(b'{"n": 9007199254740993.0}', "B"))[0] == b'{"n":"9007199254740993"}'
+    for value in (b"[]", b'""'):
+        with pytest.raises(SchemaError, match="expected A as a JSON object"):
+            schema.encode(value, "")
 
 
 def test_a_protobuf_import_never_names_a_local_file(tmp_path):

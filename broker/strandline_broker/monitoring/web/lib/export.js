@@ -19,12 +19,14 @@ export class Export {
   #characters = 0;
 
   /** Save what was found until the search ends, fails, reaches a limit or is stopped. */
-  async run(search, fileName) {
+  async run(search, topic) {
     try {
       await this.#collect(search);
     } catch (error) {
       this.error = error;
     }
+    // Leaving the page also stops an export, and then only the name can tell that records are missing.
+    const fileName = `${topic}${this.isComplete ? "" : "-incomplete"}.jsonl`;
     if (this.count > 0) save(new Blob(this.#lines, { type: "application/jsonl" }), fileName);
     this.#lines = [];
     this.stop();
@@ -39,6 +41,8 @@ export class Export {
     let cursor = {};
     for (let requests = 0; requests < MAX_REQUESTS && this.isRunning; requests++) {
       const page = await requestJson(`${search.path}/search`, { body: { ...search.query, cursor, export: true } });
+      search.undecoded ??= page.undecoded;
+      if (page.warnings.length) search.warnings = page.warnings;
       for (const record of page.records) {
         if (!this.isRunning || this.count === MAX_RECORDS || this.#characters > MAX_CHARACTERS) return;
         const line = record.line ?? (await (await request(search.recordPath(record, "/line"))).text());

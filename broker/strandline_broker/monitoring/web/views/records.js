@@ -144,7 +144,7 @@ function exportButton(search, topic) {
   if (exported?.isRunning) return button(`Stop the export at ${number(exported.count)}`, () => exported.stop());
   const start = () => {
     search.exported = new Export();
-    search.exported.run(search, `${topic}.jsonl`);
+    search.exported.run(search, topic);
     refresh();
   };
   return search.records.length > 0 && button("Export", start, { title: "Save all matches as JSON Lines" });
