@@ -222,7 +222,9 @@ def test_replicas_that_are_all_damaged_in_different_places_lose_nothing(tmp_path
     run(scenario())
 
 
-@pytest.mark.parametrize(("position", "source"), [(8, "its own records"), (HEADER_SIZE, "broker")])
+@pytest.mark.parametrize(
+    ("position", "source"), [(8, "its own records"), (15, "its own records"), (HEADER_SIZE, "broker")]
+)
 def test_a_batch_that_contains_the_log_start_is_repaired(tmp_path, position, source):
     async def scenario():
         async with trio(tmp_path) as three:

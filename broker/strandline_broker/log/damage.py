@@ -96,7 +96,11 @@ def scan_segment(
                         raise CorruptBatch(
                             file.path, position, f"offset {base_offset} overlaps the next batch"
                         )
-                if header.leader_epoch != (epoch := epoch_of(base_offset)) >= 0 and header.leader_epoch != -1:
+                if (epoch := epoch_of(base_offset)) < 0:
+                    epoch = epoch_of(
+                        following - 1
+                    )  # the epochs begin at the log start, which may be in this batch
+                if header.leader_epoch != epoch >= 0 and header.leader_epoch != -1:
                     raise CorruptBatch(
                         file.path, position, f"leader epoch {header.leader_epoch}, not {epoch}"
                     )

@@ -162,7 +162,7 @@ def _verified_batches(log: Log, data: memoryview, offset: int) -> list[bytes]:
                 offset < header.base_offset <= log.gaps_below
                 or (not batches and header.base_offset < offset <= log.start_offset)
             )
-            has_epoch = log.epochs.epoch_of(header.base_offset) in (-1, header.leader_epoch)
+            has_epoch = log.epochs.epoch_of(max(header.base_offset, offset)) in (-1, header.leader_epoch)
             if not (
                 continues
                 and has_epoch
