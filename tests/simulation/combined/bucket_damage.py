@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
 
     from strandline_broker.log.log import Log
+    from strandline_broker.replica.partition import Partition
 
 KEPT = "k"
 KEPT_TOPIC = TopicPlan(
@@ -83,6 +84,13 @@ def _flipped(data: bytes, position: int) -> bytes:
     if not 0 <= position < len(data):
         return data
     return data[:position] + bytes([data[position] ^ 1]) + data[position + 1 :]
+
+
+def _is_offloaded_after_compaction(replica: Partition) -> bool:
+    log, log_start = replica.log, replica.log_start_offset
+    return log.compaction.superseded_below > log_start and not (
+        log.config.compact and log.start_offset <= log_start
+    )
 
 
 class BucketDamage(Feature):
@@ -211,15 +219,14 @@ class BucketDamage(Feature):
     def _is_only_description(self, key: str) -> bool:
         """Whether this is a manifest that its leader can no longer write again, and that no successor can rebuild.
 
-        That applies to a log which was compacted and is no longer a whole compacted log (design 7.9).
+        Neither a recovering leader nor one whose log was offloaded after compaction rebuilds it (design 7.9).
         """
         parsed = parse_key(key)
         if parsed is None or not isinstance(parsed.name, ManifestName):
             return False
         return any(
-            replica.log.compaction.superseded_below > replica.log_start_offset
-            and not (replica.log.config.compact and replica.log.start_offset <= replica.log_start_offset)
-            for partition in self.world.live_partitions({parsed.topic.topic})
+            partition.state.recovering or _is_offloaded_after_compaction(replica)
+            for partition in self.world.live_partitions({parsed.topic.topic}, hidden=True)
             if partition.name[1] == parsed.partition
             and partition.state.leader_epoch > parsed.name.leader_epoch
             for replica in partition.in_sync.values()
