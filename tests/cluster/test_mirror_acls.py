@@ -87,6 +87,8 @@ def test_acls_are_narrowed_replaced_and_frozen_by_a_promotion(tmp_path):
                 await both.until(
                     lambda status: Reason.TARGET_EXISTS in [entry.reason for entry in status.problems]
                 )
+                (problem,) = both.copier.status().topics[0].problems
+                assert "is lost, set mirror.promoted=true" in problem.message
             assert await target.retry(describe_acls) == expected, "another cluster's rules are not copied"
 
             await authorize(source)
@@ -98,5 +100,57 @@ def test_acls_are_narrowed_replaced_and_frozen_by_a_promotion(tmp_path):
             assert await target.retry(describe_acls) == expected, (
                 "the rule that fences the source stays there"
             )
+
+    run(scenario())
+
+
+def test_no_topic_is_more_open_than_in_the_source(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            for cluster in (source, target):
+                await cluster.create("shop.taken")
+                await authorize(cluster)
+            await create(source, rule("shop.", "*"))
+            await both.start(ACLS)
+            await both.until(
+                lambda status: Reason.TARGET_EXISTS in [entry.reason for entry in status.problems]
+            )
+            assert await target.retry(describe_acls) == set(), "an unrelated topic has the same name"
+            for cluster in (source, target):
+                await cluster.delete("shop.taken")
+            await both.until(lambda status: status.acls == 1)
+
+            # The request for a promotion keeps the rule of a new topic from being copied.
+            deny = rule("shop.secret", "eve", Permission.DENY)
+            await both.kill()
+            await create(source, deny)
+            await both.start(replace(ACLS, promote=SHOP))
+            await both.until(lambda status: status.acls == 1)
+            await source.create("shop.secret")
+            assert str(deny) in await both.problem(Reason.ACLS_NOT_COPIED)
+            assert target.broker.view.topic_by_name("shop.secret") is None
+            both.copier.update(ACLS)
+            await both.copied(0)
+            assert deny in await target.retry(describe_acls)
+
+    run(scenario())
+
+
+def test_groups_that_the_source_hides_are_reported(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source = both.source
+            await source.create("shop.orders")
+            await source.commit("shop.billing", "shop.orders", 0)
+            await authorize(source)
+            await create(source, rule("shop.", "ANONYMOUS")._replace(operation=Operation.ALL))
+            await authorize(source, superUsers=[])
+            with contextlib.closing(both.new_copier()) as copier:
+                (problem,) = (await make_plan(copier)).problems
+            assert problem.message.startswith("groups shop.*: the source lists none")
+            await both.start(replace(SPEC, promote=SHOP))
+            await both.until(lambda status: any(problem in topic.blockers for topic in status.topics))
+            assert "mirror.promoted" not in both.target.broker.view.topics["shop.orders"].config
 
     run(scenario())

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from unittest import mock
 
 from tests.harness import share_client
 from tests.harness.group_requests import ConsumerMember
@@ -10,6 +11,7 @@ from tests.harness.mirrors import SHOP, SPEC, pair, site
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.commands import mirror as commands
 from strandline_cli.mirror import calls, report
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason, TopicState
@@ -139,6 +141,32 @@ def test_groups_move_only_forwards_and_keep_their_type(tmp_path):
             assert await share_client.start_offsets(ours, "shop.queue") == {(ORDERS, 0): 4}
             listed = await target.ask(ApiKey.LIST_GROUPS, 5, {})
             assert {group.group_id: group.group_type for group in listed.groups}["shop.queue"] == "share"
+
+    run(scenario())
+
+
+def test_a_promotion_copies_a_group_that_is_not_listed_and_names_one_that_is_ahead(tmp_path, capsys):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS)
+            await source.produce(ORDERS, *[b"x"] * 10)
+            for group in ("shop.moving", "shop.rewound"):
+                await source.commit(group, ORDERS, 3)
+            await both.start()
+            await both.until(lambda status: status.groups == 2)
+            await asyncio.sleep(1)
+            await both.kill()
+            await source.commit("shop.moving", ORDERS, 9)
+            await source.commit("shop.rewound", ORDERS, 1)
+            # No broker lists a group while its coordinator moves.
+            (shard,) = source.broker.groups.shards()
+            listed = [group for group in shard.list_groups() if group["group_id"] != "shop.moving"]
+            view = mock.Mock(list_groups=lambda *_: listed)
+            with mock.patch.object(source.broker.groups, "shards", return_value=[view]):
+                await commands._wait(both.new_copier(PROMOTE), {ORDERS}, None)
+            assert await target.committed("shop.moving") == {(ORDERS, 0): 9}
+            assert "group shop.rewound is ahead of the source" in capsys.readouterr().err
 
     run(scenario())
 

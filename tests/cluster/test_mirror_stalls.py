@@ -83,6 +83,12 @@ def test_each_change_of_the_sources_past_stalls_only_its_topic(tmp_path):
             assert await target.read("shop.truncated") == await source.read("shop.truncated")
             assert await target.offset(repartition, calls.EARLIEST) == 5
 
+            # A user can promote a topic without the copier.
+            promoted = {"mirror.promoted": "true"}
+            await target.retry(lambda client: calls.alter_settings(client, "shop.expired", promoted))
+            (loss,) = (text for topic in (await both.inspect()).topics for text in topic.given_up)
+            assert loss.startswith("shop.expired-0: the lag was 3 (offsets 2 to 4)")
+
     run(scenario())
 
 
@@ -134,6 +140,15 @@ def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_
             await both.start()
             assert "shop.gone-0" in await both.problem(Reason.TOMBSTONES_MAY_BE_MISSING)
             await both.copied(1, 7)
+
+            # A longer retention does not bring the tombstone back.
+            longer = {"delete.retention.ms": "86400000"}
+            await source.retry(lambda client: calls.alter_settings(client, "shop.gone", longer))
+            await asyncio.sleep(3)
+            await both.start()
+            await asyncio.sleep(3)
+            assert reasons(both.copier.status())["shop.gone"] == [Reason.TOMBSTONES_MAY_BE_MISSING]
+            assert await both.target.offset("shop.gone") == 1
 
     run(scenario())
 

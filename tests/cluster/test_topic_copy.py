@@ -300,6 +300,21 @@ def test_an_interrupted_copy_resumes_with_its_first_cut(tmp_path, capsys):
     run(scenario())
 
 
+def test_a_partition_without_a_checkpoint_is_not_taken_for_empty(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            await interrupt(place)
+            more = [{"name": name, "count": 2, "assignments": None} for name in (place.topic, place.name)]
+            await place.client.ask(ApiKey.CREATE_PARTITIONS, 3, {"topics": more, "timeout": WAIT})
+            await leads(place.broker, place.topic, 2)
+            data = build_batch([Record(timestamp=place.now_ms(), value=b"second")])
+            await place.client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(place.topic, {1: data}))
+            await place.copy(None)
+            assert await place.values(1) == [(0, b"second")]
+
+    run(scenario())
+
+
 def test_a_copy_that_retention_overtakes_stays_read_only(tmp_path):
     async def scenario():
         async with one_broker(tmp_path) as place:

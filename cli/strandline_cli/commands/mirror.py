@@ -408,8 +408,8 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
     copier.restrict(names)
     started = time.monotonic()
     shown: set[Reason] = set()
-    async with asyncio.TaskGroup() as group:
-        task = group.create_task(copier.run())
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(copier.run())
         while timeout_s is None or time.monotonic() < started + timeout_s:
             await asyncio.sleep(_POLL_S)
             found = copier.status()
@@ -420,6 +420,10 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
                 and all(topic.state is TopicState.PROMOTED for topic in topics)
             ):
                 task.cancel()
+                for group in found.groups_ahead:
+                    warn(
+                        f"group {group} is ahead of the source; if it was rewound there, reset its offsets here"
+                    )
                 return topics
             waiting = [*found.problems, *(blocker for topic in topics for blocker in topic.blockers)]
             for problem in waiting if time.monotonic() > started + _REPORT_S else ():

@@ -20,7 +20,7 @@ from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.spec import Selector
-from strandline_cli.mirror.state import Mirror, logger
+from strandline_cli.mirror.state import Mirror, Topic, logger
 from strandline_cli.mirror.status import Problem, Reason
 
 AUTHORIZATION_DISABLED: Final = Problem(
@@ -78,12 +78,21 @@ class Acls:
 
     async def copy(self, *, write: bool = True) -> Problem | None:
         """Compare the two clusters' rules, and change the target's. Raises RequestError."""
-        mirror, spec = self._mirror, self._mirror.spec
-        if not spec.acls:
+        mirror = self._mirror
+        if not mirror.spec.acls:
             self.count = None
             return None
+        # A topic that is found later may be newer than the rules that this pass reads.
+        topics = [topic for topic in mirror.topics.values() if topic.origin]
+        problem = await self._copy(topics, write=write)
+        for topic in topics:
+            topic.has_acls = problem is None
+        return problem
+
+    async def _copy(self, topics: list[Topic], *, write: bool) -> Problem | None:
+        mirror, spec = self._mirror, self._mirror.spec
         theirs = await describe_acls(mirror.source)
-        if problem := self._check_clusters():
+        if problem := self._check_clusters(topics):
             return problem
         wanted = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, spec)}
         ours = await describe_acls(mirror.target)
@@ -104,10 +113,9 @@ class Acls:
             for topic in mirror.topics.values()
             if topic.promoted or mirror.request(topic)
         ]
-        missing = {rule for rule in wanted - ours if not rules.is_frozen(rule, promoted)}
         self._of_users &= ours
         surplus = rules.surplus_rules(ours, wanted, spec, mirror.target.connections.user) - self._of_users
-        surplus = {rule for rule in surplus if not rules.is_frozen(rule, promoted)}
+        missing, surplus = rules.acl_changes(wanted - ours, surplus, promoted)
         if write:
             # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
@@ -118,32 +126,41 @@ class Acls:
         self.count = len(wanted & ours)
         return self._check_frozen(wanted - ours - missing)
 
-    def _check_clusters(self) -> Problem | None:
+    def _check_clusters(self, topics: list[Topic]) -> Problem | None:
         """Return a problem unless the source is the cluster that the topics follow. Raises RequestError."""
         mirror, source_id = self._mirror, self._mirror.source.id
-        if source_id is None:
-            raise RequestError(Side.SOURCE, "its cluster id is not known yet")
+        unmatched = mirror.source.topics.keys() - {topic.source_name for topic in topics}
+        if source_id is None or any(map(mirror.selects, unmatched)):
+            raise RequestError(Side.SOURCE, "its topics are not known yet")
         if source_id == mirror.target.id:
             return Problem(Reason.TARGET_EXISTS, "ACLs: the source and the target are the same cluster")
-        # A source that was replaced by an empty cluster would delete the rules of its standby.
-        if any(
-            topic.follows and topic.follows.rpartition("/")[0] != source_id
-            for topic in mirror.topics.values()
-        ):
-            return Problem(
-                Reason.TARGET_EXISTS, "ACLs: not copied while a selected topic follows another cluster"
-            )
+        # A source that was replaced by an empty cluster would delete the rules of its standby. The rules of a source
+        # topic would open an unrelated topic of the same name.
+        for topic in mirror.topics.values():
+            if topic.target_settings is not None and topic.follows.rpartition("/")[0] != source_id:
+                message = f"ACLs: not copied while {topic.name} in the target does not follow this source"
+                return Problem(Reason.TARGET_EXISTS, message)
         return None
 
     def _check_frozen(self, missing: Collection[AclRule]) -> Problem | None:
-        """Return a problem if clients would lose access, because a promotion was requested before a rule was copied."""
-        allowed = sorted(rule for rule in missing if rule.permission is Permission.ALLOW)
-        if not allowed or all(topic.promoted for topic in self._mirror.topics.values()):
+        """Return a problem if a promotion was requested before a needed rule was copied.
+
+        A Deny rule may only fence the source, so it counts only for a topic that the target does not have yet.
+        """
+        topics = self._mirror.topics.values()
+        new = [Selector(topic.name) for topic in topics if topic.origin and topic.target is None]
+        needed = sorted(
+            rule
+            for rule in missing
+            if rule.permission is Permission.ALLOW
+            or (rule.resource_type is ResourceType.TOPIC and rules.overlaps(rule, new))
+        )
+        if not needed or all(topic.promoted for topic in topics):
             return None
         return Problem(
             Reason.ACLS_NOT_COPIED,
-            f"a promotion has ended the copying of ACLs, and the target lacks {len(allowed)}, such as: {allowed[0]}; "
-            "create them, or cancel the promotion until they are copied",
+            f"a promotion has ended the copying of ACLs, and the target lacks {len(missing)}, such as: {needed[0]}; "
+            "create them, Deny rules first, or cancel the promotion until they are copied",
         )
 
     async def _create(self, created: list[AclRule]) -> None:

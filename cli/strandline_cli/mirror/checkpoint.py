@@ -12,6 +12,8 @@ CUT_OVER_GROUP: Final = "cut-over"
 """Has the offsets at which topics were promoted. A copy back to the source starts there."""
 PROMOTIONS_GROUP: Final = "cut-over.state"
 """Has requests for promotions, and the last checkpoint of each promoted partition."""
+INCOMPLETE_MS: Final = -1
+"""The `complete_ms` of a partition whose source may have removed a tombstone. No later setting brings it back."""
 _SUFFIX: Final = ".mirror"
 _MAX_MESSAGE_CHARACTERS: Final = 400
 _MAX_NUMBER: Final = (1 << 63) - 1

@@ -211,9 +211,7 @@ class Copier:
 
     async def _maintain_topics(self) -> None:
         await self.topics.load()
-        # A topic is created after its ACLs, so that it is never open to all clients.
-        has_acls = self._acls.count is not None and not progress.is_paused(self.mirror)
-        await self.topics.maintain(may_create=has_acls or not self.mirror.spec.acls)
+        await self.topics.maintain()
 
     async def _watch_source(self) -> None:
         # The other steps report failures. After a promotion, the source may be gone.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
@@ -13,7 +13,7 @@ from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.calls import Committed
 from strandline_cli.mirror.checkpoint import is_copier_group
 from strandline_cli.mirror.cluster import Cluster, Key, by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, check
 from strandline_cli.mirror.spec import Selector, selects
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import Problem, Reason
@@ -21,6 +21,8 @@ from strandline_cli.mirror.status import Problem, Reason
 _RECOMMIT_S: Final = 3600.0
 """Unchanged offsets are committed again, because they would expire in a standby."""
 _HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.NON_EMPTY_GROUP)
+_NOT_IN_SOURCE: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.UNSUPPORTED_VERSION)
+"""How a source can reject the request for a group that only the target has."""
 
 
 class Groups:
@@ -55,11 +57,19 @@ class Groups:
                 self.copied &= groups.keys()
                 self.ahead &= groups.keys()
                 self._committed_at = {name: at for name, at in self._committed_at.items() if name in groups}
+            unlisted: dict[str, bool] = {}
+            if final and not problems:
+                # A listing omits groups whose coordinator is moving or offline. Earlier passes have copied their names.
+                known, problems = await _list_groups(self._mirror.target, self._mirror.spec.groups)
+                unlisted = {name: is_share for name, is_share in known.items() if name not in groups}
+                groups |= unlisted
 
             async def copy_group(name: str) -> None:
                 try:
                     await self._copy(name, partitions, is_share=groups[name], final=final, write=write)
                 except RequestError as error:
+                    if name in unlisted and error.code in _NOT_IN_SOURCE:
+                        return
                     message = f"group {name} has members in the target and is behind the source; stop them"
                     has_members = error.code in _HAS_MEMBERS
                     problems.append(
@@ -75,27 +85,13 @@ class Groups:
         """Return whether each selected group of the source is a share group, and the problems of the listing."""
         spec, source = self._mirror.spec, self._mirror.source
         selectors = tuple(map(Selector, spec.copy.groups)) if spec.copy else spec.groups
-        found: dict[str, bool] = {}
-        problems: list[Problem] = []
-
-        async def list_broker(broker: int) -> None:
-            try:
-                response = await source.send(ApiKey.LIST_GROUPS, {}, broker)
-                check(Side.SOURCE, response)
-            except RequestError as error:
-                problems.append(error.problem("groups"))
-                return
-            for group in response.groups:
-                if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
-                    found[group.group_id] = "share" in (
-                        group.protocol_type,
-                        getattr(group, "group_type", "").lower(),
-                    )
-
-        if selectors:
-            await calls.for_each(source.brokers, list_broker)
+        found, problems = await _list_groups(source, selectors)
         if not problems:
             # The listing hides groups that the copier may not describe. A request by name reports the denial.
+            empty = [
+                entry.text for entry in selectors if entry.is_prefix and not any(map(entry.matches, found))
+            ]
+            problems = await _check_prefixes(source, empty)
             names = [
                 entry.text for entry in selectors if not entry.is_prefix and not is_copier_group(entry.text)
             ]
@@ -143,6 +139,54 @@ class Groups:
                 raise
         if is_old:
             self._committed_at[name] = now
+
+
+async def _list_groups(
+    cluster: Cluster, selectors: Sequence[Selector]
+) -> tuple[dict[str, bool], list[Problem]]:
+    """Return whether each selected group that the brokers list is a share group, and the failures."""
+    found: dict[str, bool] = {}
+    problems: list[Problem] = []
+
+    async def list_broker(broker: int) -> None:
+        try:
+            response = await cluster.send(ApiKey.LIST_GROUPS, {}, broker)
+            check(cluster.side, response)
+        except RequestError as error:
+            problems.append(error.problem("groups"))
+            return
+        for group in response.groups:
+            if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
+                found[group.group_id] = "share" in (
+                    group.protocol_type,
+                    getattr(group, "group_type", "").lower(),
+                )
+
+    if selectors:
+        await calls.for_each(cluster.brokers, list_broker)
+    return found, problems
+
+
+async def _check_prefixes(source: Cluster, prefixes: Sequence[str]) -> list[Problem]:
+    """Return a problem for each prefix whose groups the copier may not describe.
+
+    Any broker checks the permission before it finds that it is not the coordinator, or that the group does not exist.
+    """
+    if not prefixes:
+        return []
+    body = {"groups": [f"{prefix}*" for prefix in prefixes], "include_authorized_operations": False}
+    try:
+        response = await source.send(ApiKey.DESCRIBE_GROUPS, body)
+    except RequestError as error:
+        return [error.problem("groups")]
+    return [
+        Problem(
+            Reason.ACCESS_DENIED,
+            f"groups {group.group_id}: the source lists none; allow Describe on them there",
+        )
+        for group in response.groups
+        if group.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED
+    ]
 
 
 async def _share_offsets(

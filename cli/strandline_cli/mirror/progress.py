@@ -116,6 +116,9 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
     )
     forced = any(final.forced for final in finals.values())
     given_up = list((rules.losses if forced else rules.aborted)(topic.name, partitions))
+    if not any(final.final for final in finals.values()):
+        # A user has set `mirror.promoted`, so nothing has waited for the lag.
+        given_up = list(rules.losses(topic.name, (entry for entry in partitions if entry.lag)))
     if (
         forced
         and mirror.spec.groups

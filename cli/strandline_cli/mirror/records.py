@@ -19,6 +19,7 @@ from typing import Any, Final
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, AppendMirroredRequest, MirroredResult
 from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.checkpoint import INCOMPLETE_MS
 from strandline_cli.mirror.errors import RequestError, Side, error_of
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.state import Mirror, Partition
@@ -179,14 +180,12 @@ class Records:
             partition.state = partition.state._replace(
                 complete_ms=partition.state.observed_ms, first_offset=first
             )
-        elif isinstance(chunk, rules.Chunk):
-            complete_ms = partition.state.complete_ms
-            chunk = (
-                rules.check_tombstones(
-                    partition.name, chunk.first_gap, complete_ms, clock.now_ms(), topic.settings
-                )
-                or chunk
+        elif isinstance(chunk, rules.Chunk) and (
+            problem := rules.check_tombstones(
+                partition.name, chunk.first_gap, partition.state.complete_ms, clock.now_ms(), topic.settings
             )
+        ):
+            chunk, partition.state = problem, partition.state._replace(complete_ms=INCOMPLETE_MS)
         if isinstance(chunk, Problem):
             partition.fail(chunk, now)
             return None

@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 
 from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 from strandline_broker.errors import DecodeError
-from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, ResourceType
+from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, Permission, ResourceType
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
 from strandline_broker.wire.primitives import Buffer
-from strandline_cli.mirror.checkpoint import Checkpoint
+from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
 
@@ -185,10 +185,13 @@ def check_tombstones(
 
     The source keeps both for `delete.retention.ms`, and their removal leaves a gap.
     """
-    if gap is None or "compact" not in settings.get("cleanup.policy", ""):
+    if gap is None:
         return None
-    if complete_ms is not None and now_ms - complete_ms <= int(settings.get("delete.retention.ms", 0)):
-        return None
+    if complete_ms != INCOMPLETE_MS:
+        if "compact" not in settings.get("cleanup.policy", ""):
+            return None
+        if complete_ms is not None and now_ms - complete_ms <= int(settings.get("delete.retention.ms", 0)):
+            return None
     return Problem(
         Reason.TOMBSTONES_MAY_BE_MISSING,
         f"{name}: the copy is further behind than delete.retention.ms, and the source has compacted records from offset "
@@ -398,5 +401,38 @@ def is_frozen(rule: AclRule, promoted: Collection[Selector]) -> bool:
     """Return whether a requested or completed promotion has ended the copying of a rule."""
     if rule.resource_type is not ResourceType.TOPIC:
         return bool(promoted)
+    return overlaps(rule, promoted)
+
+
+def overlaps(rule: AclRule, selectors: Iterable[Selector]) -> bool:
+    """Return whether a rule applies to any selected name."""
     own = pattern_of(rule)
-    return any(_covers(own, selector) or _covers(selector, own) for selector in promoted)
+    return any(_covers(own, selector) or _covers(selector, own) for selector in selectors)
+
+
+def acl_changes(
+    missing: set[AclRule], surplus: set[AclRule], promoted: Collection[Selector]
+) -> tuple[set[AclRule], set[AclRule]]:
+    """Return the rules to create and the rules to delete.
+
+    A frozen rule can also cover topics that are not promoted. While a change that restricts such topics is frozen, changes
+    that widen their access wait. Otherwise, the target could allow what neither the old nor the new rules allow.
+    """
+    frozen = {rule for rule in missing | surplus if is_frozen(rule, promoted)}
+    # Rules of other resource types are either all frozen, or none is.
+    on_topics = {rule for rule in frozen if rule.resource_type is ResourceType.TOPIC}
+    denied = {pattern_of(rule) for rule in on_topics & missing if rule.permission is Permission.DENY}
+    revoked = {pattern_of(rule) for rule in on_topics & surplus if rule.permission is Permission.ALLOW}
+    restricted = denied | revoked
+    return (
+        {
+            rule
+            for rule in missing - frozen
+            if rule.permission is Permission.DENY or not overlaps(rule, denied)
+        },
+        {
+            rule
+            for rule in surplus - frozen
+            if rule.permission is Permission.ALLOW or not overlaps(rule, restricted)
+        },
+    )

@@ -103,7 +103,8 @@ def _selectors(spec: Mapping[str, Any], name: str) -> tuple[Selector, ...]:
         text = entry[kind]
         if not isinstance(text, str) or (kind == "name" and not text):
             raise SpecError(f"{path}.{kind}: expected text; put a number in quotes")
-        if "*" in text and name != "groups":
-            raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all topics')
+        # A group id may contain `*`.
+        if text.endswith("*") or ("*" in text and name != "groups"):
+            raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all names')
         found.append(Selector(text, kind == "prefix", _flag(path, entry, "force")))
     return tuple(found)

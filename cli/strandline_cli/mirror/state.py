@@ -187,6 +187,8 @@ class Topic:
     """The settings that the target should have."""
     partitions: list[Partition] = field(default_factory=list)
     """Empty until the checkpoints are loaded. It includes partitions that only the source has."""
+    has_acls: bool = False
+    """Whether the ACLs were copied after the source topic was found. The target topic is not created earlier."""
     promoted: bool = False
     frozen: bool = False
     """Set during the last steps of a promotion. Nothing is appended meanwhile."""

@@ -184,7 +184,9 @@ class TopicCopier:
             ends |= {index: row.offset for index, row in later.items() if row.offset >= 0}
         cut_ms = now_ms if request.until_ms is None else min(request.until_ms, now_ms)
         is_same_cut = not stored or stored == ends
-        ends = stored or ends
+        if stored:
+            # An interruption can leave the checkpoints of only some partitions. The others have no records yet.
+            ends = {index: stored.get(index, ends[index]) for index in cluster.topics[request.name].leaders}
         first = await self._list_offsets(0)
         times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
         if not times and not stored:

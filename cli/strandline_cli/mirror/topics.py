@@ -135,15 +135,7 @@ class Topics:
         if topic.target_settings is not None and (
             not topic.follows or (source_id is not None and topic.follows.rpartition("/")[0] != source_id)
         ):
-            what = (
-                f"it is a mirror of another cluster ({topic.follows})"
-                if topic.follows
-                else "it is not a mirror"
-            )
-            message = (
-                f"{name}: the target has a topic of this name, and {what}; delete it or do not select it"
-            )
-            return Problem(Reason.TARGET_EXISTS, message)
+            return Problem(Reason.TARGET_EXISTS, _explain_conflict(topic, source_id))
         if source_id is None or topic.source_name in self._mirror.source.denied:
             return None
         if not topic.origin and topic.target is None:
@@ -212,7 +204,7 @@ class Topics:
                 partition.state = partition.state._replace(cut=mirror.spec.copy.ends.get(partition.index, 0))
         mirror.work.set()
 
-    async def maintain(self, *, may_create: bool) -> None:
+    async def maintain(self) -> None:
         """Create topics and partitions in the target, and change their settings."""
         mirror, now = self._mirror, self._mirror.clock.monotonic()
         self._rejected_at = {
@@ -224,7 +216,9 @@ class Topics:
             if topic.source is not None
             and topic.source_settings is not None
             and topic.name not in self._rejected_at
-            if (may_create if topic.target is None else topic.is_following and not topic.frozen)
+            # A topic is created after its ACLs, so that it is never more open than in the source.
+            if (topic.target is None and (topic.has_acls or not mirror.spec.acls))
+            or (topic.is_following and not topic.frozen)
         ]
         await calls.for_each(due, self._maintain)
 
@@ -292,3 +286,14 @@ class Topics:
         if (count := self.partition_count(topic)) > len(topic.existing):
             wanted.append(f"{count} partitions")
         return f"the source has {', '.join(wanted)}, but the target rejects the change"
+
+
+def _explain_conflict(topic: Topic, source_id: str | None) -> str:
+    """Describe a target topic that does not follow this source. A mirror of a lost cluster may be the only copy."""
+    name, followed = topic.name, topic.follows.rpartition("/")[0]
+    if not followed:
+        return f"{name}: the target has a topic of this name, and it is not a mirror; delete it or do not select it"
+    message = f"{name}: the topic is a copy from cluster {followed}, but the source is cluster {source_id}"
+    if topic.promoted:
+        return f"{message}; check the address, or do not select this promoted topic"
+    return f"{message}; check the address. If {followed} is lost, set {MIRROR_PROMOTED}=true on the topic"

@@ -124,6 +124,23 @@ def test_a_rule_is_narrowed_to_the_selection(source, target):
     assert rules.narrow(rule(source), MirrorSpec((Selector("", is_prefix=True),))) == {rule(source)}
 
 
+def test_a_frozen_restriction_holds_back_the_changes_that_depend_on_it():
+    def rule(name, permission):
+        pattern = PatternType.PREFIXED if name.endswith(".") else PatternType.LITERAL
+        return AclRule(ResourceType.TOPIC, name, "User:a", Operation.READ, permission, pattern)
+
+    allow_all, deny_all = rule("shop.", Permission.ALLOW), rule("shop.", Permission.DENY)
+    allow, deny = rule("shop.b", Permission.ALLOW), rule("shop.b", Permission.DENY)
+    other, promoted = rule("logs", Permission.ALLOW), [Selector("shop.a")]
+    assert rules.acl_changes({deny_all, allow, other}, set(), promoted) == ({other}, set())
+    assert rules.acl_changes(set(), {allow_all, deny, other}, promoted) == (set(), {other})
+    assert rules.acl_changes({allow_all, allow}, {deny_all, deny}, promoted) == ({allow}, {deny})
+    assert rules.acl_changes({deny_all, allow}, {allow_all, deny}, []) == (
+        {deny_all, allow},
+        {allow_all, deny},
+    )
+
+
 def test_a_checkpoint_belongs_to_one_topic_id():
     stored = Checkpoint(
         9, epoch=0, problem=Problem(Reason.DIVERGED, "text"), request=Selector("a", True), final=True
@@ -141,6 +158,7 @@ def test_a_checkpoint_belongs_to_one_topic_id():
         ({}, "spec.topics: select a topic"),
         ({"topics": ["orders"]}, r"spec.topics\[0\]: expected either"),
         ({"topics": [{"name": "shop.*"}]}, "patterns are not supported"),
+        ({"topics": [{"name": "a"}], "groups": [{"name": "*"}]}, "patterns are not supported"),
         ({"topics": [{"name": "a", "force": True}]}, "force: unknown field"),
         ({"topics": [{"name": "a"}], "promote": [{"name": "a", "force": "false"}]}, "true or false"),
         ({"topics": [{"name": "a"}], "acl": True}, "spec.acl: unknown field"),
