@@ -6,11 +6,11 @@ from pathlib import Path
 import strandline_broker
 from strandline_broker.replica import partition
 
-BYTE_COUNTERS = {"bytes_out", "replicated_out"}
+TRAFFIC_COUNTERS = {"bytes_out", "replicated_out", "transfers"}
 
 
 def test_no_other_module_assigns_an_attribute_of_a_partition():
-    protected = set(partition.Partition.__slots__) - BYTE_COUNTERS
+    protected = set(partition.Partition.__slots__) - TRAFFIC_COUNTERS
     assignments = [
         f"{path.name}:{node.lineno}"
         for path in Path(strandline_broker.__file__).parent.rglob("*.py")
