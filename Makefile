@@ -20,11 +20,12 @@ help: ## list the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Install this directory with the extras in $(1). Prints each package's name as pip reaches it, and any errors.
+# Compiling every module would take most of the time, and few of them are ever imported.
 define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Strandline needs Python 3.11 or newer; set PYTHON=...")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
-	@{ $(BIN)/pip install --disable-pip-version-check --editable '.$(1)' || echo failed; } | { \
+	@{ $(BIN)/pip install --disable-pip-version-check --no-compile --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
 	    Collecting\ *) printf '%s ' "$${name%%[!A-Za-z0-9._-]*}" ;; \
 	    "Installing collected") printf '\nunpacking all of them\n' ;; \
