@@ -68,9 +68,9 @@ class DiskHealth:
 
     def failed(self, now: float, *, full: bool = False) -> bool:
         """Record a failed write, caused by lack of space if `full`. Return whether the disk was writable until now."""
+        self.full |= full  # a full disk may first show as a stall or as an offline log
         if not self.writable:
             return False
-        self.full = full
         relapsed = self.failures > 0 and now - self._returned_at < RELAPSE_S
         self._hold_s = min(2 * self._hold_s, HOLD_MAX_S) if relapsed else HOLD_FIRST_S
         self._not_before = now + self._hold_s
@@ -147,11 +147,15 @@ class DiskHealthWatch:
             reserving = asyncio.ensure_future(self._keep_reserve())
             try:
                 await self._not_writable.wait()
+                published_full = self.health.full
                 await self._publish(writable=False)
                 await reserving
             finally:
                 reserving.cancel()
             while not self.health.writable:
+                if self.health.full and not published_full:
+                    published_full = True
+                    await self._publish(writable=False)  # the controller then purges deleted topics
                 await self.free_space()
                 await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
                 if self.is_stalled:
@@ -160,6 +164,7 @@ class DiskHealthWatch:
                     await self._run_blocking(self._try_to_write)
                 except OSError as error:
                     logger.info("the disk is not writable yet: %s", error)
+                    self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
                 else:
                     self.health.succeeded(self._clock.monotonic())
             logger.warning("the disk is writable again")

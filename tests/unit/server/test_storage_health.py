@@ -118,6 +118,17 @@ def test_a_full_disk_is_announced_at_once_and_its_end_when_a_trial_lasts() -> No
     watched(test)
 
 
+def test_a_full_disk_is_recognised_if_its_first_error_had_another_code() -> None:
+    async def test(made: Watched) -> None:
+        made.disk.free = 0
+        made.watch.write_failed(OSError(errno.EIO, "a log is offline"))
+        await asyncio.sleep(9.5)
+        assert made.watch.health.full
+        assert made.told == [(False, 0.0), (False, 1.0)]
+
+    watched(test)
+
+
 def test_a_little_space_is_not_enough() -> None:
     async def test(made: Watched) -> None:
         for size, wanted in ((50 * FREE_BYTES, FREE_BYTES // 2), (500 * FREE_BYTES, FREE_BYTES)):
