@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 import time
 from collections.abc import Sequence
@@ -51,6 +50,8 @@ def copy(
     The copy becomes writable when it is complete. Transactions that were open at that time are aborted in it. Run the
     command again to resume an interrupted copy.
     """
+    import asyncio
+
     from strandline_broker.seams.clock import SystemClock
     from strandline_broker.seams.local_network import LocalNetwork
     from strandline_cli.mirror.endpoint import Endpoint
