@@ -75,7 +75,7 @@ SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randra
 .PHONY: test-deep
 test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, model checker, mutants; SEED=n repeats a run, SLICE=1 runs a part
 	seed=$(SEED); STRANDLINE_DEPTH=$(if $(SLICE),slice,full) STRANDLINE_SEED=$$seed PYTHONHASHSEED=$$seed \
-	  $(BIN)/python -m pytest tests/deep tests/unit -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+	  $(BIN)/python -m pytest tests/deep $(if $(SLICE),,tests/unit) -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-package
 test-package: $(STAMP) ## build a wheel, and run its commands with the newest and the lowest allowed dependencies [a package index]
