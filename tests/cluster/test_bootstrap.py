@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import ask, commit_body, committed, coordinates
@@ -144,7 +145,8 @@ def test_a_topic_that_opted_out_later_keeps_its_uploaded_records(tmp_path):
     run(test())
 
 
-def test_old_records_do_not_expire_right_after_a_restore(tmp_path):
+@pytest.mark.parametrize("suspended", [False, True])
+def test_old_records_do_not_expire_right_after_a_restore(tmp_path, suspended):
     async def test():
         bucket = MemoryStore()
         async with site(tmp_path, bucket, bootstrap={}) as place:
@@ -153,9 +155,13 @@ def test_old_records_do_not_expire_right_after_a_restore(tmp_path):
             await write(await place.made.connect(broker), b"old")
             await flush(place, broker)
         await asyncio.sleep(600)
-        async with site(tmp_path, bucket) as place:
+        async with site(tmp_path, bucket, suspended=suspended) as place:
             await place.made.create_topic("t", config={"retention.ms": "60000"})
             await place.reaches("Completed")
+            if suspended:
+                await asyncio.sleep(120)
+                await place.change(suspended=False)
+                await until(lambda: place.condition("Ready")["reason"] == "Waking")
             broker = await place.start_broker()
             await asyncio.sleep(45)
             assert await read(await place.made.connect(broker), 0) == b"old"

@@ -489,11 +489,13 @@ class Tiering:
             archiver.handle(PageNeeded())
 
     def _retention_time_ms(self, retention_ms: int) -> int:
-        """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread."""
+        """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread.
+
+        A suspension does not use up that time, because no consumer can read during it.
+        """
         now_ms = self._clock.now_ms()
-        if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS):
-            return 0
-        return now_ms - self._suspension().retention_delay_ms(now_ms, retention_ms)
+        now_ms -= self._suspension().retention_delay_ms(now_ms, retention_ms)
+        return 0 if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS) else now_ms
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 
