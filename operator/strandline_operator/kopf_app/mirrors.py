@@ -28,6 +28,7 @@ from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.mirror_pod import (
     LABEL_MIRROR,
     child_name,
+    is_suspended,
     mirror_children,
     open_address,
     secret_names,
@@ -173,7 +174,7 @@ class Mirrors:
             else:
                 # The pod must not run with a ServiceAccount or a Role of another owner.
                 return [_conflict(observed[step.kind, name])]
-        if cluster.suspended:
+        if is_suspended(cluster):
             message = f"Cluster {cluster.name} is suspended; the copy resumes when it wakes"
             return [Problem(Reason.SUSPENDED, message, idle=True)]
         pods, _ = await self._client.list("Pod", namespace, {LABEL_MIRROR: mirror.meta.name})

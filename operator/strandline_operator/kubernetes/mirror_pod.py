@@ -12,6 +12,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from strandline_broker.cluster.model import API_VERSION, GROUP, MIRROR, Cluster, Object, Resource
+from strandline_operator.controller.conditions import Reason
+from strandline_operator.controller.world import is_paused
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import (
     FIELD_MANAGER,
@@ -45,6 +47,14 @@ def open_address(cluster: Cluster, namespace: str, settings: OperatorSettings) -
         if listener.security_protocol == "PLAINTEXT" and not listener.external:
             return f"{blueprint.service_host(blueprint.bootstrap_service)}:{listener.port}"
     return None
+
+
+def is_suspended(cluster: Cluster) -> bool:
+    """Return whether the Cluster's copiers must stop. A paused Cluster ignores `spec.suspended`, so its status decides."""
+    if not is_paused(cluster.meta):
+        return cluster.suspended
+    conditions = cluster.status.get("conditions") or ()
+    return any((entry["type"], entry["status"]) == (Reason.SUSPENDED, "True") for entry in conditions)
 
 
 def mirror_children(
@@ -92,7 +102,7 @@ def mirror_children(
         policy = {"podSelector": {"matchLabels": selector}, "policyTypes": ["Ingress"]}
         children.append(child("networking.k8s.io/v1", "NetworkPolicy", spec=policy))
     deployment = {
-        "replicas": 0 if cluster.suspended else 1,
+        "replicas": 0 if is_suspended(cluster) else 1,
         "revisionHistoryLimit": 1,
         # Recreate would wait for a pod on a lost node.
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},

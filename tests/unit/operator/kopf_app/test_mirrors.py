@@ -208,6 +208,20 @@ async def test_the_copier_stops_while_its_cluster_is_suspended(stage):
 
 
 @staged
+async def test_the_copier_follows_the_brokers_of_a_paused_cluster(stage):
+    """A paused Cluster is neither suspended nor woken."""
+    await stage.start()
+    await stage.patch(CLUSTER, "demo", "/metadata/annotations", {"strandline.io/paused": "true"})
+    await stage.patch(CLUSTER, "demo", "/spec/suspended", True)
+    assert await stage.ready() == ("True", "Ready")
+    assert stage.api.objects[DEPLOYMENT]["spec"]["replicas"] == 1
+    await stage.patch(CLUSTER, "demo", "/spec/suspended", False)
+    await stage.patch(CLUSTER, "demo", "/status/conditions", [{"type": "Suspended", "status": "True"}])
+    assert await stage.ready() == ("False", "Suspended")
+    assert stage.api.objects[DEPLOYMENT]["spec"]["replicas"] == 0
+
+
+@staged
 async def test_a_changed_spec_is_not_ready_until_the_copier_reports_it(stage):
     await stage.start()
     deployment = stage.api.objects[DEPLOYMENT]
