@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from tests.harness.bootstrapping import site
-from tests.harness.in_process import run, until
+from tests.harness.in_process import eventually, run, until
 from tests.harness.mirrored import (
     FOLLOWING,
     alter,
@@ -19,6 +19,7 @@ from tests.harness.mirrored import (
 )
 from tests.harness.points.cluster import source
 from tests.harness.raw_client import FETCH_V, fetch, row, values
+from tests.harness.share_client import ShareMember, configure_group, delivered
 from tests.harness.trio import TOPIC, patch_spec
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -119,6 +120,34 @@ def test_a_restore_leaves_a_transaction_to_the_source_or_ends_it_as_the_bucket_s
                     assert not (await send(client, broker, 2, end)).results[0].error_code
                 assert await read(client, 1) == ([(1, value)] if commit else [])
                 assert bool(partition.log.aborted_transactions(0, 3)) is not commit
+
+    run(scenario())
+
+
+def test_a_share_group_stops_at_the_open_transaction_of_a_restored_topic(tmp_path):
+    async def scenario():
+        async with source(tmp_path) as cluster:
+            await cluster.create(TOPIC, config=FOLLOWING | SEGMENTS)
+            await cluster.three.in_sync(3)
+            value, end = b"v" * 220, marker(2, commit=True)
+            await copy(cluster.three, 0, data(0, b"plain"), in_transaction(1, value))
+            await cluster.take_point()
+            await copy(cluster.three, 2, end)
+            await uploaded(cluster, 2)
+            async with restored(tmp_path, cluster) as place:
+                broker, _, client = await serving(place)
+                config = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+                await configure_group(client, config)
+                member = ShareMember("m", topics=(TOPIC,))
+                await member.join(client)
+
+                async def next_values():
+                    response = await eventually(lambda: member.fetch(client, max_wait=500), delivered)
+                    return [record.value for record in delivered(response)]
+
+                assert await next_values() == [b"plain"]
+                assert not (await send(client, broker, 2, end)).results[0].error_code
+                assert await next_values() == [value]
 
     run(scenario())
 

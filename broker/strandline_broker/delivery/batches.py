@@ -272,9 +272,17 @@ class PartitionReader:
             return [], []
         data = memoryview(read.data)
         position = span.resume_position if offset >= span.resume_offset else 0
-        aborted = _Aborted(lambda _first, _end: read.aborted, span.end) if committed else None
+        end_offset = span.end
+        if committed and self._partition.log.config.mirror_source:
+            # A restored mirror has an open transaction in the bucket until the marker is copied again.
+            end_offset = min(end_offset, self._partition.last_stable_offset)
+        aborted = _Aborted(lambda _first, _end: read.aborted, end_offset) if committed else None
         batches = _scan(
-            lambda length, at: data[at : at + length], (position, len(data)), span.end, aborted, "the bucket"
+            lambda length, at: data[at : at + length],
+            (position, len(data)),
+            end_offset,
+            aborted,
+            "the bucket",
         )
         cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
         acquired = state.acquire(cursor, demand)
