@@ -92,6 +92,30 @@ def test_each_change_of_the_sources_past_stalls_only_its_topic(tmp_path):
     run(scenario())
 
 
+def test_the_empty_batch_of_a_leader_with_an_incomplete_log_is_a_divergence(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS, 1, {"cleanup.policy": "compact"})
+            await source.produce(ORDERS, b"copied", key=b"a")
+            await both.start()
+            await both.copied(1)
+            await both.kill()
+            for key in (b"b", b"c"):
+                await source.produce(ORDERS, b"not copied", key=key)
+            # The target's log now ends below the offset up to which it was compacted.
+            target.broker.replicas.find(ORDERS, 0).log.compaction.reset(2)
+            await target.broker.stop()
+            await target.start()
+            await eventually(lambda: target.offset(ORDERS), lambda end: end == 2)
+
+            await both.start()
+            assert "differ at offset 1" in await both.problem(Reason.DIVERGED)
+            assert await target.offset(ORDERS) == 2
+
+    run(scenario())
+
+
 def test_a_marker_that_only_the_target_has_is_a_divergence(tmp_path):
     async def scenario():
         async with pair(tmp_path) as both:

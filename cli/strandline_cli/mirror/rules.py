@@ -217,12 +217,14 @@ def compare_batches(ours: Buffer | None, theirs: Buffer | None) -> Comparison:
         return Comparison.UNKNOWN
     left, right = batch.read_header(ours), batch.read_header(theirs)
     if (
-        not left.record_count
-        or not right.record_count
+        not right.record_count
         or left.next_offset <= right.base_offset
         or right.next_offset <= left.base_offset
     ):
         return Comparison.UNKNOWN
+    if not left.record_count:
+        # A batch that the cleaner has emptied keeps its timestamp. A leader with an incomplete log writes one without.
+        return Comparison.DIFFERENT if left.max_timestamp == batch.NO_TIMESTAMP else Comparison.UNKNOWN
     if _identity(left) != _identity(right):
         return Comparison.DIFFERENT
     if (
