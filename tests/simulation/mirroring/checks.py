@@ -98,12 +98,17 @@ def check_promotion(world: World, topic: TopicStatus) -> Iterator[Finding]:
     for row in topic.partitions:
         key = (topic.name, row.partition)
         end, history = observer.copies[key].end, observer.history_of_copy(key)
-        first_open = min(
-            (at for at, outcome in history.outcomes(end).items() if outcome is None), default=None
+        open_offsets = {at for at, outcome in history.outcomes(end).items() if outcome is None}
+        first_open = min(open_offsets, default=None)
+        # Compaction removes a transaction's records in the source, and may or may not keep an empty batch of it.
+        is_removed = (
+            key[0] == COMPACTED and open_offsets and open_offsets.isdisjoint(observer.copies[key].offsets)
         )
         if row.copied != end:
             yield "false status", f"{key}: {row}, but the copy ends at {end}"
-        elif (row.open_transaction is None) != (first_open is None) and not _has_retention(world, key):
+        elif (row.open_transaction is None) != (first_open is None) and not (
+            is_removed or _has_retention(world, key)
+        ):
             yield "false status", f"{key}: {row}, but the first open transaction is at {first_open}"
         world.journal.count("transactions aborted by a promotion", row.open_transaction is not None)
         if topic.forced:

@@ -83,6 +83,8 @@ class Copy:
     checked: int = 0
     end: int = 0
     """The end of the copied batches."""
+    offsets: set[int] = field(default_factory=set)
+    """The offsets of the copied entries. The source's compaction has removed the others."""
     has_own: bool = False
     """Whether the target has appended a record or a marker of its own."""
 
@@ -94,6 +96,7 @@ class Observer:
         self._journal = journal
         self._histories: dict[TopicPartition, dict[tuple[bytes, int], History]] = defaultdict(dict)
         self.copies: dict[TopicPartition, Copy] = defaultdict(Copy)
+        self._lost_copies: dict[TopicPartition, Copy] = {}
         self.highest_copied: dict[TopicPartition, int] = defaultdict(int)
         """Also counts a target that was lost."""
         self.source_starts: dict[TopicPartition, int] = defaultdict(int)
@@ -113,6 +116,10 @@ class Observer:
         """Return whether the source has had several topics of this name."""
         return len({topic_id for topic_id, _ in self._histories[key]}) > 1
 
+    def lose_target(self) -> None:
+        """Start again with the copies of a restored target."""
+        self._lost_copies, self.copies = self.copies, defaultdict(Copy)
+
     def observe(self, partition: Partition, *, in_source: bool) -> None:
         """Read the batches that a leader has newly committed."""
         if partition.topic not in (TIERED, COMPACTED, UNCLEAN) or partition.recovery is Recovery.LOG:
@@ -123,8 +130,10 @@ class Observer:
             return
         copy = self.copies[key]
         if not copy.checked:
-            # A restored log begins where the bucket ends.
+            # A restored log begins where the bucket ends. The bucket has the history that the lost target copied.
             copy.checked = copy.end = partition.log.start_offset
+            if copy.end and key in self._lost_copies:
+                copy.histories = self._lost_copies[key].histories
         if copy.checked < partition.high_watermark:
             for header, batch in _batches(partition, copy.checked):
                 self._check_batch(key, partition, header, list(entries_of(header, batch)))
@@ -171,6 +180,7 @@ class Observer:
             if key[0] != COMPACTED and not is_first_start:
                 journal.violation("records skipped", where)
         copy.end = header.next_offset
+        copy.offsets.update(entry.record.offset for entry in entries)
         if entries:
             copy.histories = histories
 

@@ -248,7 +248,7 @@ class World:
         lost, self.target = self.target, self._new_site(TARGET)
         lost.lose()
         self.is_restored = True
-        self.observer.copies.clear()
+        self.observer.lose_target()
         self.journal.count("targets restored")
         self._restoring = self.loop.create_task(self.target.start(self.schedule.flush, lost))
 
