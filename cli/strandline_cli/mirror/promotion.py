@@ -144,9 +144,15 @@ class Promotions:
                 async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
                     has_source = all(topic.source for topic in topics)
                     groups_copied = await self._groups.copy(topics) is None and has_source
+            # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
+            await self._read_target(partitions)
         elif problem := await self._finish_guarded(request, topics):
             return problem
         await self._store(partitions, forced=request.force, groups_copied=groups_copied or not request.force)
+        if request.force:
+            await self._read_target(partitions)
+            if any(entry.record is None or entry.record.offset != entry.copied for entry in partitions):
+                return Problem(Reason.LAGGING, "the target has changed during the promotion")
         problems: list[Problem] = []
 
         async def set_promoted(topic: Topic) -> None:

@@ -72,6 +72,7 @@ class Records:
         fetches: dict[int, list[Partition]] = {}
         for topic in mirror.following():
             has_source = topic.source is not None and topic.source_settings is not None
+            may_append = mirror.may_append(topic)
             for partition in () if topic.frozen else topic.existing:
                 if (
                     partition.busy
@@ -88,7 +89,11 @@ class Records:
                     if self._resumes[source, target] < _RESUMES_PER_BROKER_PAIR:
                         self._resumes[source, target] += 1
                         self._start([partition], self._resume(partition, (source, target)))
-                elif source not in self._fetching and self._appends[target] < _APPENDS_PER_BROKER:
+                elif (
+                    may_append
+                    and source not in self._fetching
+                    and self._appends[target] < _APPENDS_PER_BROKER
+                ):
                     fetches.setdefault(source, []).append(partition)
         for broker, partitions in fetches.items():
             partitions.sort(key=lambda partition: partition.served_at)
@@ -150,7 +155,7 @@ class Records:
         """Process a partition of a fetch response, and return what to append."""
         clock, topic = self._mirror.clock, partition.topic
         now, position = clock.monotonic(), partition.copied or 0
-        if row is None or topic.frozen or topic.promoted or topic.source is None:
+        if row is None or topic.source is None or not self._mirror.may_append(topic):
             partition.due_at = _next_tick(now, _IDLE_POLL_S)
             return None
         if row.error_code:
@@ -203,7 +208,9 @@ class Records:
             except RequestError as error:
                 self._fail([other for other in partitions if other.topic is partition.topic], error)
         chunks = {
-            partition: chunk for partition, chunk in chunks.items() if partition.verified_epoch is not None
+            partition: chunk
+            for partition, chunk in chunks.items()
+            if partition.verified_epoch is not None and mirror.may_append(partition.topic)
         }
         appends = [
             # Only an empty log moves to the source's start. `resume` has decided that any later gap is harmless.

@@ -275,6 +275,11 @@ class Mirror:
         found += [stored.request] if stored and stored.request else []
         return max(found, key=lambda entry: entry.force, default=None)
 
+    def may_append(self, topic: Topic) -> bool:
+        """Return whether to copy records. Once `force` is requested, another copier may be storing the final ends."""
+        request = self.request(topic)
+        return not (topic.frozen or topic.promoted or (request is not None and request.force))
+
     async def store(self, group: str, entries: Mapping[Partition, Checkpoint]) -> None:
         """Commit checkpoints to a group of the target. Raises RequestError."""
         now_ms = self.clock.now_ms()

@@ -1,0 +1,61 @@
+"""A forced promotion stores the real ends of the target, although the source is still written."""
+
+import asyncio
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+from tests.harness.in_process import run
+from tests.harness.mirrors import SPEC, Pair, pair
+
+from strandline_cli.mirror.spec import Selector
+
+ORDERS = "shop.orders"
+FORCE = replace(SPEC, promote=(Selector(ORDERS, force=True),))
+
+
+@pytest.mark.parametrize(("owner", "step"), [("groups", "copy"), ("mirror", "store")])
+def test_the_final_end_includes_what_another_copier_appends_during_the_promotion(owner, step, tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.source.produce(ORDERS, b"a")
+            other = Pair(both.source, both.target)
+            await other.start()
+            await other.copied(1)
+            copier = both.new_copier(FORCE)
+            original = getattr(getattr(copier, owner), step)
+
+            async def append_meanwhile(*arguments):
+                if copier.mirror.topics[ORDERS].frozen and await both.target.offset(ORDERS) == 1:
+                    await both.source.produce(ORDERS, b"b")
+                    await other.copied(2)
+                    await other.kill()
+                return await original(*arguments)
+
+            with mock.patch.object(getattr(copier, owner), step, append_meanwhile):
+                await both.run(copier)
+                status = await both.until(lambda status: status.promoted)
+            assert status.topics[0].partitions[0].copied == await both.target.offset(ORDERS) == 2
+            assert await both.target.committed("cut-over") == {(ORDERS, 0): 2}
+
+    run(scenario())
+
+
+def test_a_copier_stops_appending_when_force_is_requested(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.source.produce(ORDERS, b"a")
+            copier = both.new_copier()
+            with mock.patch.object(copier.promotions, "advance", mock.AsyncMock(return_value=None)):
+                await both.run(copier)
+                await both.copied(1)
+                copier.update(FORCE)
+                await both.source.produce(ORDERS, b"b")
+                await asyncio.sleep(3)
+                assert await both.target.offset(ORDERS) == 1
+                copier.update(SPEC)
+                await both.copied(2)
+
+    run(scenario())
