@@ -178,3 +178,24 @@ def test_a_promotion_survives_a_restore_and_a_source_that_was_a_mirror_keeps_its
                 assert (result.error_code, partition.last_stable_offset) == (ErrorCode.POLICY_VIOLATION, 6)
 
     run(scenario())
+
+
+def test_a_promotion_aborts_a_restored_transaction_whose_records_are_deleted(tmp_path):
+    async def scenario():
+        async with source(tmp_path) as cluster:
+            await cluster.create(TOPIC, config=FOLLOWING | SEGMENTS)
+            await cluster.three.in_sync(3)
+            await copy(cluster.three, 0, data(0, b"plain"), in_transaction(1, b"v" * 220))
+            await cluster.take_point()
+            await copy(cluster.three, 2, marker(2, commit=True))
+            await uploaded(cluster, 2)
+            async with restored(tmp_path, cluster) as place:
+                _, partition, client = await serving(place)
+                assert (partition.log.end_offset, partition.last_stable_offset) == (2, 1)
+                partition.request_log_start(2)
+                await until(lambda: partition.tier.remote.log_start == 2)
+                assert not (await alter(client, {"mirror.promoted": "true"})).error_code
+                await until(lambda: partition.last_stable_offset == 3)
+                assert partition.log.aborted_transactions(2, 3)
+
+    run(scenario())

@@ -20,6 +20,14 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
+def _uploaded_end(partition: Partition) -> int:
+    """Return the end of the records in the bucket, or 0 if it has none, and so no outcome either. Raises KafkaError."""
+    if partition.tier is None:
+        return 0
+    remote = partition.tier.loaded()
+    return remote.end_offset if remote.log_start < remote.end_offset else 0
+
+
 class Promotions:
     """The promoted partitions that this broker leads and that may have open copied transactions."""
 
@@ -48,7 +56,7 @@ class Promotions:
             self._pending.pop(partition, None)
             return 0
         try:
-            uploaded_end = partition.tier.loaded().end_offset if partition.tier is not None else 0
+            uploaded_end = _uploaded_end(partition)
             for entry in entries:
                 if entry.txn_first_offset >= uploaded_end:
                     partition.end_mirrored_transaction(entry, self._clock.now_ms(), committed=False)
