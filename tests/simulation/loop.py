@@ -23,8 +23,10 @@ import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import Executor
+from concurrent.futures import Executor, wait
 from typing import Any, Protocol, TypeVar
+
+from strandline_broker.log import inspection
 
 T = TypeVar("T")
 
@@ -254,6 +256,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run the job of `asyncio.to_thread` immediately. Only simulated pools (`seams.SimThreads`) take virtual time."""
+        if executor is inspection._executor:
+            # This is a real thread. Virtual time must not pass while it runs, or the machine's speed would decide a run.
+            job = executor.submit(func, *args)
+            wait([job])
+            return asyncio.wrap_future(job, loop=self)
         if executor is not None:
             return super().run_in_executor(executor, func, *args)
         future: asyncio.Future[T] = self.create_future()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from typing import Any
 
 import pytest
@@ -17,6 +18,8 @@ from tests.simulation.loop import (
     simulate,
 )
 from tests.simulation.seams import SimThreads
+
+from strandline_broker.log.inspection import in_thread
 
 
 def run(main: Any, **options: Any) -> Any:
@@ -184,6 +187,15 @@ def test_a_failing_job_fails_its_caller_only() -> None:
         return await loop.run_in_executor(pool, lambda: "yes")
 
     assert run(main) == "yes"
+
+
+def test_no_time_passes_while_the_real_inspection_thread_runs() -> None:
+    async def main(loop: VirtualLoop) -> float:
+        loop.call_later(60, lambda: None)
+        await in_thread(lambda: time.sleep(0.01))
+        return loop.time()
+
+    assert run(main) < 0.001
 
 
 def test_unhandled_exceptions_are_recorded() -> None:
