@@ -1,6 +1,7 @@
 """The copier between two real clusters: records, settings, groups and promotions."""
 
 import asyncio
+import contextlib
 from dataclasses import replace
 from unittest import mock
 
@@ -216,6 +217,31 @@ def test_a_standby_of_a_migrated_cluster_stays_following(tmp_path):
             assert await standby.produce(ORDERS, b"early") == ErrorCode.POLICY_VIOLATION
             assert await standby.committed("cut-over") == {}
             assert both.copier.status().groups == 0
+
+    run(scenario())
+
+
+def test_a_request_can_be_cancelled_beside_a_promoted_and_a_new_topic(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+
+            async def request(name, *, cancel):
+                with contextlib.closing(both.new_copier()) as command:
+                    return await commands._request(command, [name], force=False, cancel=cancel)
+
+            for name in (ORDERS, "shop.done"):
+                await both.source.create(name)
+            await both.start()
+            await both.copied(0, 0)
+            await asyncio.sleep(3)
+            await both.kill()
+            assert await request(ORDERS, cancel=True) == {ORDERS}, "nothing was requested"
+            await request("shop.", cancel=False)
+            promoted = {"mirror.promoted": "true"}
+            await both.target.retry(lambda client: calls.alter_settings(client, "shop.done", promoted))
+            await both.source.create("shop.new")
+            assert await request("shop.", cancel=True) == {ORDERS}
+            assert (ORDERS, 0) not in await both.target.committed("cut-over.state")
 
     run(scenario())
 

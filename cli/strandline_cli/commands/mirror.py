@@ -388,19 +388,22 @@ async def _request(copier: Copier, names: Sequence[str], *, force: bool, cancel:
     await copier.discover()
     if problem := copier.mirror.problem("target"):
         raise click.ClickException(problem.message)
-    selected = _select(copier, names, force=force)
+    # Like `force`, a cancellation leaves out topics that the target lacks, because no request can be stored for them.
+    selected = _select(copier, names, force=force or cancel)
     pending = {topic: request for topic, request in selected.items() if not topic.promoted}
-    if cancel:
-        for topic in selected:
-            if topic.promoted or any(entry.matches(topic.name) for entry in copier.mirror.spec.promote):
-                why = (
-                    "is already promoted" if topic.promoted else "is listed in spec.promote; remove it there"
-                )
-                raise click.ClickException(f"{topic.name} {why}")
-        await copier.promotions.cancel_requests(list(pending))
-    elif pending:
-        await copier.promotions.store_requests(pending)
-    return {topic.name for topic in selected}
+    if not cancel:
+        if pending:
+            await copier.promotions.store_requests(pending)
+        return {topic.name for topic in selected}
+    for topic in selected:
+        if topic.promoted and not pending:
+            raise click.ClickException(f"{topic.name} is already promoted")
+        if topic.promoted:
+            warn(f"{topic.name} is already promoted")
+        elif any(entry.matches(topic.name) for entry in copier.mirror.spec.promote):
+            raise click.ClickException(f"{topic.name} is listed in spec.promote; remove it there")
+    await copier.promotions.cancel_requests(list(pending))
+    return {topic.name for topic in pending}
 
 
 async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[TopicStatus]:

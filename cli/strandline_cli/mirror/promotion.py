@@ -66,6 +66,8 @@ class Promotions:
         """Delete stored requests. Raises RequestError."""
 
         def read(response: Any) -> None:
+            if response.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+                return  # no promotion was ever requested
             for row in (response, *calls.rows_of(response.topics).values()):
                 check(Side.TARGET, row)
 
