@@ -137,6 +137,29 @@ def test_no_topic_is_more_open_than_in_the_source(tmp_path):
     run(scenario())
 
 
+def test_a_denial_is_not_reported_once_the_source_is_unavailable(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create("shop.orders")
+            await both.start(replace(SPEC, groups=()))
+            await both.copied(0)
+            await authorize(both.source)
+            await create(both.source, rule("shop.", "ANONYMOUS")._replace(operation=Operation.DESCRIBE))
+            await create(
+                both.source, rule("shop.", "ANONYMOUS")._replace(operation=Operation.DESCRIBE_CONFIGS)
+            )
+            await authorize(both.source, superUsers=[])
+            assert "shop.orders-0" in await both.problem(Reason.ACCESS_DENIED)
+            await both.source.crash()
+            await both.until(
+                lambda status: (
+                    [problem.reason for problem in status.all_problems()] == [Reason.SOURCE_UNAVAILABLE]
+                )
+            )
+
+    run(scenario())
+
+
 def test_groups_that_the_source_hides_are_reported(tmp_path):
     async def scenario():
         async with pair(tmp_path) as both:

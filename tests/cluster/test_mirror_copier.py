@@ -7,13 +7,16 @@ from unittest import mock
 
 from tests.harness import share_client
 from tests.harness.group_requests import ConsumerMember
-from tests.harness.in_process import eventually, now, run
+from tests.harness.in_process import eventually, leads, now, run
 from tests.harness.mirrors import SHOP, SPEC, pair, site
+from tests.harness.trio import patch_spec
 
+from strandline_broker.cluster.model import CLUSTER, TOPIC
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands import mirror as commands
 from strandline_cli.mirror import calls, report
+from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason, TopicState
 
@@ -217,6 +220,35 @@ def test_a_standby_of_a_migrated_cluster_stays_following(tmp_path):
             assert await standby.produce(ORDERS, b"early") == ErrorCode.POLICY_VIOLATION
             assert await standby.committed("cut-over") == {}
             assert both.copier.status().groups == 0
+
+    run(scenario())
+
+
+def test_the_copier_only_reports_what_a_topic_in_git_needs(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS)
+            await source.produce(ORDERS, b"a")
+            with contextlib.closing(both.new_copier()) as copier:
+                (planned,) = (await make_plan(copier)).topics
+            await patch_spec(target.made.store, CLUSTER, "test", "kafkaAdmin", "CreatedByKafka")
+            await target.made.create_topic(ORDERS, 1, planned.settings)
+            await leads(target.broker, ORDERS)
+            await source.retry(lambda client: calls.alter_settings(client, ORDERS, {"retention.ms": "-1"}))
+            await both.start(PROMOTE)
+            assert "retention.ms=-1" in await both.problem(Reason.SETTINGS_DIFFER)
+            assert "set mirror.promoted" in await both.problem(Reason.PROMOTION_NOT_APPLIED)
+            assert await target.produce(ORDERS, b"early") == ErrorCode.POLICY_VIOLATION
+
+            await both.kill()
+            await asyncio.sleep(125)
+            assert [problem.reason for problem in (await both.inspect()).problems] == [
+                Reason.COPIER_NOT_RUNNING
+            ]
+            await patch_spec(target.made.store, TOPIC, ORDERS, "config", {"mirror.promoted": "true"})
+            status = await eventually(both.inspect, lambda status: status.promoted)
+            assert (status.all_problems(), status.topics[0].given_up) == ([], ())
 
     run(scenario())
 

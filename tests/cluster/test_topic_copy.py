@@ -330,6 +330,22 @@ def test_a_copy_that_retention_overtakes_stays_read_only(tmp_path):
     run(scenario())
 
 
+def test_records_that_expire_between_the_plan_and_the_first_batch_are_reported(tmp_path):
+    async def scenario():
+        async with one_broker(tmp_path) as place:
+            for value in (b"expires", b"stays"):
+                await place.write((place.now_ms(), None, value))
+            copier = place.copier(None)
+            plan = await copier.plan()
+            topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 1}]}]
+            await place.client.ask(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": WAIT})
+            with pytest.raises(click.ClickException, match="deleted offsets 0 to 0 before they were copied"):
+                await copier.run(plan, lambda _: None)
+            copier.close()
+
+    run(scenario())
+
+
 def test_a_copy_whose_source_is_deleted_stays_read_only(tmp_path):
     async def scenario():
         async with one_broker(tmp_path) as place:

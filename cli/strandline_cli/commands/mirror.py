@@ -28,7 +28,7 @@ from strandline_cli.mirror.errors import RequestError
 from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.state import Topic
-from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, TopicState, TopicStatus
+from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus
 from strandline_cli.output import (
     WIDE,
     confirm,
@@ -241,17 +241,18 @@ def run(arguments: _Arguments) -> None:
 async def _supervise(copier: Copier, arguments: _Arguments) -> None:
     """Apply changes of the manifest, and log new problems and the progress."""
     known: set[tuple[str, str]] = set()
-    progress_at = 0.0
+    progress_at, manifest_error = 0.0, ""
     while True:
         await asyncio.sleep(_REPORT_S)
         status = copier.status()
         problems = status.all_problems()
         try:
             copier.update(arguments.spec())
+            manifest_error = ""
         except click.ClickException as error:
-            problems.append(
-                Problem(Reason.TARGET_REJECTED, f"{error.message}; the previous manifest still applies")
-            )
+            if error.message != manifest_error:
+                logger.warning("%s; the previous manifest still applies", printable(error.message))
+            manifest_error = error.message
         # A message begins with its subject. The rest may change with every retry.
         current = {(problem.reason.value, problem.message.partition(":")[0]): problem for problem in problems}
         for key in sorted(current.keys() - known):

@@ -45,8 +45,9 @@ async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]]) -> 
             await work(item)
 
     async with asyncio.TaskGroup() as tasks:
-        for _ in range(_CONCURRENT_REQUESTS):
-            tasks.create_task(worker())
+        workers = [tasks.create_task(worker()) for _ in range(_CONCURRENT_REQUESTS)]
+        # A TaskGroup cancels its tasks in the order of their addresses, which a simulation could not repeat.
+        await asyncio.gather(*workers, return_exceptions=True)
 
 
 def by_leader(cluster: Cluster, keys: Iterable[Key]) -> dict[int, list[Key]]:

@@ -45,6 +45,8 @@ class TopicCopy:
     """The new name of each group whose offsets are copied."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """Topic settings that replace those of the source."""
+    starts: Mapping[int, int] = field(default_factory=dict)
+    """The source's log start offsets when the copy was planned. The copy stalls if records after them are deleted."""
 
 
 @dataclass(frozen=True)

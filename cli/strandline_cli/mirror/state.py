@@ -162,8 +162,11 @@ class Partition:
         self.trouble.set(problem, now)
         self.due_at = now + min(_FIRST_RETRY_S * 2 ** min(self.failures, 10), _MAX_RETRY_S)
         self.failures += 1
+        stored = self.state.problem
+        if problem is not None and stored is not None and stored.reason is Reason.ACCESS_DENIED:
+            # The permission may have been granted. Otherwise, the denial returns when both clusters respond.
+            self.state = self.state._replace(problem=None)
         if problem is not None and problem.reason not in UNAVAILABLE:
-            stored = self.state.problem
             if stored is None or stored.reason not in rules.CHANGED_HISTORY:
                 self.state = self.state._replace(problem=problem)
             if problem.reason is not Reason.ACCESS_DENIED:

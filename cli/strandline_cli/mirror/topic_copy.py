@@ -64,6 +64,8 @@ class CopyPlan(NamedTuple):
 
     ends: Mapping[int, int]
     """The first offset of each partition that is not copied."""
+    starts: Mapping[int, int]
+    """The source's log start offsets."""
     is_resumed: bool
     cut_ms: int | None
     """No record at or after `ends` was written before this time. None if an earlier run chose other ends."""
@@ -96,7 +98,8 @@ class TopicCopier:
         """Copy the records, make the copy writable, and return its status."""
         request = self._request
         selected = (Selector(request.source),)
-        spec = MirrorSpec(selected, copy=TopicCopy(request.name, plan.ends, request.groups, plan.settings))
+        copy = TopicCopy(request.name, plan.ends, request.groups, plan.settings, plan.starts)
+        spec = MirrorSpec(selected, copy=copy)
         copier = Copier(
             spec,
             lambda: self._endpoint,
@@ -195,8 +198,9 @@ class TopicCopier:
                 f"{request.source} has no records{before}, so there is nothing to copy"
             )
         settings = rules.copied_settings(await self._settings(request.source)) | {MIRROR_SOURCE: origin}
+        starts = {index: row.offset for index, row in (await self._list_offsets(calls.EARLIEST)).items()}
         plan = CopyPlan(
-            ends, bool(stored), cut_ms if is_same_cut else None, {}, await self._access_warnings()
+            ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, await self._access_warnings()
         )
         return await self._with_retention(plan, settings, min(times, default=now_ms))
 

@@ -201,7 +201,10 @@ class Topics:
             partition.saved = read_checkpoint(offsets, topic, partition.index)
             partition.state = partition.saved or Checkpoint()
             if mirror.spec.copy is not None and partition.state.cut is None:
-                partition.state = partition.state._replace(cut=mirror.spec.copy.ends.get(partition.index, 0))
+                cut = mirror.spec.copy.ends.get(partition.index, 0)
+                start = mirror.spec.copy.starts.get(partition.index)
+                first = None if start is None else min(start, cut)
+                partition.state = partition.state._replace(cut=cut, first_offset=first)
         mirror.work.set()
 
     async def maintain(self) -> None:
