@@ -360,7 +360,9 @@ def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic,
                 found[topic] = request
                 continue
             problems = [
-                trouble.problem for trouble in (topic.mismatch, *topic.troubles.values()) if trouble.problem
+                tracked.problem
+                for tracked in (topic.mismatch, *topic.step_problems.values())
+                if tracked.problem
             ]
             message = (
                 problems[0].message

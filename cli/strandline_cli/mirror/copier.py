@@ -163,8 +163,8 @@ class Copier:
         mirror = self.mirror
         problems: list[Problem] = []
         # An unavailable cluster fails every step, and is reported once.
-        for step in sorted(mirror.troubles, key=lambda step: step not in ("source", "target")):
-            problem = mirror.troubles[step].lasting(now)
+        for step in sorted(mirror.step_problems, key=lambda step: step not in ("source", "target")):
+            problem = mirror.step_problems[step].lasting(now)
             if problem and not any(problem.reason == other.reason in UNAVAILABLE for other in problems):
                 problems.append(problem)
         topics = tuple(progress.topic_status(mirror, topic, now) for topic in mirror.topics.values())

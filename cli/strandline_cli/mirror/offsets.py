@@ -88,7 +88,7 @@ async def save_checkpoints(mirror: Mirror) -> None:
         if saved is None or not 0 <= now_ms - (saved.saved_ms or 0) < _IDLE_SAVE_MS:
             return True
         fields = ("offset", "source_end", "first_offset", "epoch", "problem")
-        has_lost_source = partition.trouble.problem is not None and saved.observed_ms != state.observed_ms
+        has_lost_source = partition.tracked.problem is not None and saved.observed_ms != state.observed_ms
         return has_lost_source or any(getattr(saved, name) != getattr(state, name) for name in fields)
 
     async def save(topic: Topic) -> None:

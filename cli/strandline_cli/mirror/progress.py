@@ -30,8 +30,8 @@ _FRESH_S: Final = 5.0
 
 def topic_status(mirror: Mirror, topic: Topic, now: float) -> TopicStatus:
     """Return a topic's status. Failures are reported if they are lasting at the time `now`."""
-    troubles = (topic.mismatch, *topic.troubles.values())
-    problems = [problem for trouble in troubles if (problem := trouble.lasting(now))]
+    sources = (topic.mismatch, *topic.step_problems.values())
+    problems = [problem for tracked in sources if (problem := tracked.lasting(now))]
     if topic.promoted and topic.partitions:
         return _promoted_status(mirror, topic)
     partitions = tuple(_partition_status(partition, now) for partition in topic.partitions)
@@ -47,7 +47,7 @@ def topic_status(mirror: Mirror, topic: Topic, now: float) -> TopicStatus:
             TopicState.PROMOTING if mirror.request(topic) and not mirror.spec.copy else TopicState.FOLLOWING
         )
     waiting = blockers(mirror, topic)
-    if (failure := topic.troubles.get("promote")) and failure.problem:
+    if (failure := topic.step_problems.get("promote")) and failure.problem:
         waiting.append(failure.problem)
     return TopicStatus(topic.name, state, partitions, tuple(problems), tuple(waiting))
 
@@ -89,7 +89,7 @@ def _partition_status(partition: Partition, now: float, *, ignore_deleted: bool 
     is_open = copied is not None and stable is not None and stable < copied
     if ignore_deleted and partition.source_stable == copied:
         is_open = False
-    problem = None if partition.is_complete else partition.state.problem or partition.trouble.lasting(now)
+    problem = None if partition.is_complete else partition.state.problem or partition.tracked.lasting(now)
     return _status(partition.index, partition.state, copied, stable if is_open else None, problem)
 
 

@@ -84,7 +84,7 @@ class Promotions:
         for topic in mirror.topics.values():
             request = None if topic.promoted else mirror.request(topic)
             if request is None:
-                topic.troubles.pop("promote", None)
+                topic.step_problems.pop("promote", None)
             elif topic.partitions or topic.follows or not request.force:
                 units.setdefault(request, []).append(topic)
         self._retry_at = {request: at for request, at in self._retry_at.items() if request in units}

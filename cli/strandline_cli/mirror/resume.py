@@ -118,7 +118,7 @@ def _accept(
     if state.cut is not None and state.first_offset is None:
         state = state._replace(first_offset=min(source_start, state.cut))
     if state.problem is not None and state.problem.reason in rules.CHANGED_HISTORY:
-        state, partition.trouble.problem = state._replace(problem=None), None
+        state, partition.tracked.problem = state._replace(problem=None), None
     partition.state, partition.source_start = state, source_start
 
 

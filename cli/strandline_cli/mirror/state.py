@@ -29,7 +29,7 @@ _STALLED_RETRY_S: Final = 10.0
 
 
 @dataclass
-class Trouble:
+class TrackedProblem:
     """The current problem of something that is retried."""
 
     problem: Problem | None = None
@@ -80,7 +80,7 @@ class Partition:
     served_at: float = 0.0
     """When a fetch last returned records. The partition that has waited longest comes first in the next fetch."""
     failures: int = 0
-    trouble: Trouble = field(default_factory=Trouble)
+    tracked: TrackedProblem = field(default_factory=TrackedProblem)
     changed_at: float = math.inf
     """When the source's current end offset first arrived."""
     confirmed_at: float = -math.inf
@@ -152,14 +152,14 @@ class Partition:
 
     def succeed(self, due_at: float) -> None:
         """Record progress, or that there is nothing to copy."""
-        self.failures, self.due_at, self.trouble.problem = 0, due_at, None
+        self.failures, self.due_at, self.tracked.problem = 0, due_at, None
         if self.state.problem is not None:
             self.state = self.state._replace(problem=None)
 
     def fail(self, problem: Problem | None, now: float) -> None:
         """End the verification, and retry later."""
         self.verified_epoch = None
-        self.trouble.set(problem, now)
+        self.tracked.set(problem, now)
         self.due_at = now + min(_FIRST_RETRY_S * 2 ** min(self.failures, 10), _MAX_RETRY_S)
         self.failures += 1
         stored = self.state.problem
@@ -195,9 +195,9 @@ class Topic:
     promoted: bool = False
     frozen: bool = False
     """Set during the last steps of a promotion. Nothing is appended meanwhile."""
-    mismatch: Trouble = field(default_factory=Trouble)
+    mismatch: TrackedProblem = field(default_factory=TrackedProblem)
     """Why the two topics do not belong together. Nothing is copied while there is such a problem."""
-    troubles: dict[str, Trouble] = field(default_factory=dict)
+    step_problems: dict[str, TrackedProblem] = field(default_factory=dict)
     """Failures of requests, by the step that sends them."""
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -219,7 +219,7 @@ class Topic:
 
     def note(self, step: str, problem: Problem | None, now: float) -> None:
         """Record the outcome of a step."""
-        self.troubles.setdefault(step, Trouble()).set(problem, now)
+        self.step_problems.setdefault(step, TrackedProblem()).set(problem, now)
 
 
 @dataclass(eq=False)
@@ -232,7 +232,7 @@ class Mirror:
     clock: Clock
     topics: dict[str, Topic] = field(default_factory=dict)
     """By the name in the source."""
-    troubles: dict[str, Trouble] = field(default_factory=dict)
+    step_problems: dict[str, TrackedProblem] = field(default_factory=dict)
     """Problems of no single topic, by the step that found them."""
     attempted: set[str] = field(default_factory=set)
     """The steps that have run at least once, with or without success."""
@@ -244,12 +244,12 @@ class Mirror:
 
     def note(self, step: str, problem: Problem | None) -> None:
         """Record the outcome of a step."""
-        self.troubles.setdefault(step, Trouble()).set(problem, self.clock.monotonic())
+        self.step_problems.setdefault(step, TrackedProblem()).set(problem, self.clock.monotonic())
         self.attempted.add(step)
 
     def problem(self, step: str) -> Problem | None:
         """Return the current problem of a step."""
-        return self.troubles[step].problem if step in self.troubles else None
+        return self.step_problems[step].problem if step in self.step_problems else None
 
     def selects(self, name: str) -> bool:
         """Return whether the spec selects a source topic. A prefix does not select names that begin with `__`."""
