@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from typing import Any
 
 import pytest
@@ -192,7 +191,7 @@ def test_a_failing_job_fails_its_caller_only() -> None:
 def test_no_time_passes_while_the_real_inspection_thread_runs() -> None:
     async def main(loop: VirtualLoop) -> float:
         loop.call_later(60, lambda: None)
-        await in_thread(lambda: time.sleep(0.01))
+        await in_thread(lambda: [n for n in range(1_000_000) if n < 0])  # long enough to release the GIL
         return loop.time()
 
     assert run(main) < 0.001
