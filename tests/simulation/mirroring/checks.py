@@ -117,6 +117,8 @@ def check_promotion(world: World, topic: TopicStatus) -> Iterator[Finding]:
         is_idle = history.end_at(time - QUIET_S + _ROUNDING_S) == history.end_at(time - _ROUNDING_S) == end
         if topic.name == UNCLEAN:
             is_idle = row.source_end == end  # a new epoch has new times for old records
+            if observer.continues(key):
+                history = observer.current(key)  # the source itself has discarded the rest of an older one
         if not is_idle or history.end_at(world.requested_at) > end or first_open is not None:
             yield "promoted too early", f"{key}: {row}; the source ended at {history.end_at(time)} then"
 
