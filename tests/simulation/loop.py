@@ -23,12 +23,14 @@ import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import Executor, wait
+from concurrent.futures import Executor, ThreadPoolExecutor, wait
 from typing import Any, Protocol, TypeVar
 
 from strandline_broker.log import inspection
 
 T = TypeVar("T")
+_REAL_SUBMIT = ThreadPoolExecutor.submit
+"""`virtual_run.run` replaces this method to run jobs on the loop, which therefore must not wait for them."""
 
 MAX_STEPS_PER_INSTANT = 100_000
 # Time advances slightly between any two timers and while code runs, as it does in reality. Otherwise a wait that was
@@ -256,7 +258,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run the job of `asyncio.to_thread` immediately. Only simulated pools (`seams.SimThreads`) take virtual time."""
-        if executor is inspection._executor:
+        if executor is inspection._executor and ThreadPoolExecutor.submit is _REAL_SUBMIT:
             # This is a real thread. Virtual time must not pass while it runs, or the machine's speed would decide a run.
             job = executor.submit(func, *args)
             wait([job])
