@@ -79,6 +79,7 @@ def test_a_full_disk_recovers_soon_after_space_is_freed(
         wait_for_reserves(cluster)
         volume.fill(0)
         assert produce(cluster.bootstrap, "live", 40, 3) < 40
+        volume.fill(0)  # other writes take what the broker has released so far
         relieve(cluster, tmp_path)
         wait_until_writable(cluster)
         assert "live" in strandline("topics", "--data-dir", data)

@@ -58,7 +58,7 @@ from strandline_broker.log.names import (
     renamed_directory,
 )
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
-from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.retention import apply_retention, obsolete_segments
 from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
 from strandline_broker.log.spares import Spares
 from strandline_broker.problems import Problems
@@ -630,6 +630,10 @@ class LogManager:
 
     def _read_clock_offset_ms(self) -> int:
         return self._clock.now_ms() - round(1000 * self._clock.monotonic())
+
+    def is_retention_due(self, now_ms: int, high_watermark_of: Callable[[Log], int]) -> bool:
+        """Return whether any log has segments to delete."""
+        return any(obsolete_segments(log, now_ms, high_watermark_of(log)) for log in self if not log.failed)
 
     def apply_retention(self, now_ms: int, high_watermark_of: Callable[[Log], int]) -> None:
         """Apply retention without the rest of `sweep`, whose rolls and syncs would fail on a full disk."""

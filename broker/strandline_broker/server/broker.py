@@ -64,7 +64,12 @@ from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server import log_dirs
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
-from strandline_broker.server.disk_health import TIMED_TRIAL_FILE, DiskHealthWatch, write_trial
+from strandline_broker.server.disk_health import (
+    RETENTION_RESERVE_BYTES,
+    TIMED_TRIAL_FILE,
+    DiskHealthWatch,
+    write_trial,
+)
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
@@ -647,9 +652,11 @@ class Broker:
     async def _free_space(self) -> None:
         """Apply retention and purges from the newest cluster state, even though a full disk cannot persist that state."""
         self.replicas.configure()
+        is_due = self.logs.is_retention_due(self.clock.now_ms(), self.replicas.high_watermark_of)
+        kept_bytes = 0 if is_due else RETENTION_RESERVE_BYTES
         # Appends would use up the reserve before the threads have written the new log starts.
-        with self.logs.appends_paused() if self.storage.has_reserve else nullcontext():
-            await self.storage.release_reserve()
+        with self.logs.appends_paused() if self.storage.can_release_reserve(kept_bytes) else nullcontext():
+            await self.storage.release_reserve(kept_bytes)
             self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
             await self.file_worker.wait()
         await self.replicas.purge()

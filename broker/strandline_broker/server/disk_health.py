@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.limits import RateLimitedLog
@@ -37,6 +38,8 @@ TIMED_TRIAL_FILE: Final = "deadline-trial.tmp"
 RESERVE_FILE: Final = "space-reserve"
 RESERVE_BYTES: Final = 1 << 20
 """Space reserved for the small files that are written before a deletion. Without it, a full disk could not be freed."""
+RETENTION_RESERVE_BYTES: Final = 256 << 10
+"""The part that stays until retention needs it. Other writes may use up the rest before a user lowers a retention."""
 TRIAL_INTERVAL_S: Final = 1.0
 HOLD_FIRST_S: Final = 1.0
 HOLD_MAX_S: Final = 30.0
@@ -112,6 +115,7 @@ class DiskHealthWatch:
         self._run_blocking = run_blocking
         self._announce = announce
         self._free_space = free_space
+        self._released_to = RESERVE_BYTES
         self._not_writable = asyncio.Event()
         self.is_stalled = False
         self._log = RateLimitedLog(logger, clock.monotonic)
@@ -179,21 +183,38 @@ class DiskHealthWatch:
             except OSError as error:
                 logger.info("cannot free all expendable disk space: %s", error)
 
-    @property
-    def has_reserve(self) -> bool:
-        """Whether the reserve file exists."""
-        return self._disk.exists(RESERVE_FILE)
+    def _reserved_bytes(self) -> int:
+        """Return the size of the reserve file. Blocks. Raises OSError."""
+        if not self._disk.exists(RESERVE_FILE):
+            return 0
+        with closing(self._disk.open(RESERVE_FILE)) as file:
+            return file.size()
 
-    async def release_reserve(self) -> None:
-        """Delete the reserve file. The caller keeps other writes from consuming the space."""
+    def can_release_reserve(self, kept_bytes: int) -> bool:
+        """Return whether `release_reserve` may free any space."""
+        return kept_bytes < self._released_to and self._disk.exists(RESERVE_FILE)
+
+    async def release_reserve(self, kept_bytes: int) -> None:
+        """Shrink the reserve file, or delete it for 0. The caller keeps other writes from consuming the space."""
+
+        def release() -> None:
+            if not kept_bytes:
+                self._disk.remove(RESERVE_FILE)
+            elif self._reserved_bytes() > kept_bytes:
+                with closing(self._disk.open(RESERVE_FILE)) as file:
+                    file.truncate(kept_bytes)
+
         try:
-            await self._run_blocking(lambda: self._disk.remove(RESERVE_FILE))
+            await self._run_blocking(release)
+            self._released_to = min(self._released_to, kept_bytes)
         except OSError as error:
-            logger.info("cannot delete %s: %s", RESERVE_FILE, error)
+            logger.info("cannot release %s: %s", RESERVE_FILE, error)
 
     async def _keep_reserve(self) -> None:
+        self._released_to = RESERVE_BYTES
+
         def write() -> None:
-            if self._disk.exists(RESERVE_FILE) or self._disk.free_bytes() < 4 * RESERVE_BYTES:
+            if self._reserved_bytes() == RESERVE_BYTES or self._disk.free_bytes() < 4 * RESERVE_BYTES:
                 return
             self._disk.write_atomic(RESERVE_FILE, bytes(RESERVE_BYTES))
 

@@ -19,6 +19,9 @@ from strandline_broker.server.disk_health import (
     HOLD_FIRST_S,
     HOLD_MAX_S,
     RELAPSE_S,
+    RESERVE_BYTES,
+    RESERVE_FILE,
+    RETENTION_RESERVE_BYTES,
     TRIAL_FILE,
     TRIAL_INTERVAL_S,
     DiskHealth,
@@ -125,6 +128,19 @@ def test_a_full_disk_is_recognised_if_its_first_error_had_another_code() -> None
         await asyncio.sleep(9.5)
         assert made.watch.health.full
         assert made.told == [(False, 0.0), (False, 1.0)]
+
+    watched(test)
+
+
+def test_a_part_of_the_reserve_stays_until_retention_needs_it() -> None:
+    async def test(made: Watched) -> None:
+        made.disk.write_atomic(RESERVE_FILE, bytes(RESERVE_BYTES))
+        await made.watch.release_reserve(RETENTION_RESERVE_BYTES)
+        assert len(made.disk.read_bytes(RESERVE_FILE)) == RETENTION_RESERVE_BYTES
+        assert not made.watch.can_release_reserve(RETENTION_RESERVE_BYTES)
+        assert made.watch.can_release_reserve(0)
+        await made.watch.release_reserve(0)
+        assert not made.disk.exists(RESERVE_FILE)
 
     watched(test)
 
