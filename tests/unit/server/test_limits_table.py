@@ -1,8 +1,8 @@
 """Compares the tables in docs/reference/limits.md with the code.
 
-A row names a setting (`max_connections`), or a constant or dataclass field by its path in `strandline_broker`
-(`monitoring.http.HTTP_IDLE_S`). Its default is in human-readable form: `10,000`, `16 KiB`, `30 s`, `none`. A new row needs
-no change here.
+A row names a constant or dataclass field by its path in `strandline_broker` (`monitoring.http.HTTP_IDLE_S`). Its default is
+in human-readable form: `10,000`, `16 KiB`, `30 s`. A new row needs no change here. Limits that are settings have no row,
+because the generated page of settings lists them.
 """
 
 from __future__ import annotations
@@ -45,10 +45,8 @@ def rows() -> list[tuple[str, str]]:
 
 
 def value_of(name: str) -> Any:
-    """Return the default of a setting, or a constant. Raises AttributeError, ImportError or KeyError if there is none."""
+    """Return a constant, or the default of a field. Raises AttributeError, ImportError or KeyError if there is none."""
     module, _, attribute = name.rpartition(".")
-    if not module:
-        return {field.name: field.default for field in fields(BrokerConfig)}[name]
     try:
         return getattr(import_module(f"strandline_broker.{module}"), attribute)
     except ModuleNotFoundError:
@@ -59,8 +57,6 @@ def value_of(name: str) -> Any:
 
 def read(text: str, name: str) -> float:
     """Return the number that people wrote, in the unit of `name`."""
-    if text == "none":
-        return 0
     number, _, unit = text.replace(",", "").partition(" ")
     if unit in UNITS:
         return int(number) * UNITS[unit]
@@ -75,7 +71,7 @@ def test_the_default_is_what_the_table_says(name: str, default: str) -> None:
     assert read(default, name) == value_of(name)
 
 
-def test_every_network_limit_has_a_row() -> None:
+def test_every_network_limit_is_a_setting_or_has_a_row() -> None:
     named = {name for name, _ in rows()}
     settings = dict(re.findall(r"(\w+)=self\.(\w+)", inspect.getsource(BrokerConfig.net_limits)))
     missing = [
@@ -83,7 +79,7 @@ def test_every_network_limit_has_a_row() -> None:
         for field in fields(Limits)
         if field.name not in NO_BOUNDS
         and f"net.limits.Limits.{field.name}" not in named
-        and settings.get(field.name) not in named
+        and settings.get(field.name) not in {setting.name for setting in fields(BrokerConfig)}
     ]
     assert not missing
 
