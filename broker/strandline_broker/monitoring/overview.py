@@ -118,7 +118,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "PartitionsOffline": "Start the broker that has an in-sync replica.",
     "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
     "PartitionsUnderReplicated": "If this persists, check for a broker that is dead, slow or throttled.",
-    "Paused": "Remove the pause from the Cluster's spec when you are done.",
+    "Paused": "Remove the annotation strandline.io/paused when you are done.",
     "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
     "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
     "PodsNotRunning": "Inspect the pods that the message names: kubectl describe pod.",
