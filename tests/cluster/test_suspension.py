@@ -152,6 +152,20 @@ def test_a_write_just_before_the_stop_does_not_count_as_flushed(tmp_path, end, c
     run(test())
 
 
+def test_a_deletion_while_the_brokers_stop_does_not_count_as_flushed(tmp_path):
+    async def test():
+        async with source(tmp_path, interval_s=0) as cluster:
+            await cluster.create("t")
+            await request_suspension(cluster)
+            await cluster.write("t", FIRST)
+            obj, events = await cluster.store.get(CLUSTER, "test"), Events()
+            obj["metadata"]["namespace"] = "shop"
+            await delete_cluster(NoNamespaces(), cluster.store, obj, events)
+            assert events == ["FlushIncomplete", "Retained"]
+
+    run(test())
+
+
 def test_a_slow_broker_is_not_replaced_by_an_unclean_election(tmp_path, monkeypatch):
     monkeypatch.setattr(suspension, "KEEP_ROLES_MS", 3_000)
 

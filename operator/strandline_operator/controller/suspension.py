@@ -254,7 +254,8 @@ def is_flushed(state: ClusterState | None, suspension: Suspension) -> bool:
     """Return whether the flush before the stop was complete, and every broker has confirmed that no write followed it."""
     flush = flush_of(state)
     is_final = flush.phase == FlushPhase.COMPLETE and flush.quiescent and not flush.written_after
-    return is_final and not suspension.unflushed and not suspension.killed
+    has_stopped = suspension.phase == SuspensionPhase.SUSPENDED and not suspension.killed
+    return is_final and has_stopped and not suspension.unflushed
 
 
 def describe_flush(state: ClusterState | None, suspension: Suspension) -> str:
@@ -262,8 +263,11 @@ def describe_flush(state: ClusterState | None, suspension: Suspension) -> str:
     flush = flush_of(state)
     if not is_flushed(state, suspension):
         cause = "clients wrote during or after the flush" if flush.id else "no flush has run"
-        if suspension.killed and flush.quiescent and not flush.written_after:
-            cause = "a broker did not stop cleanly"
+        if flush.quiescent and not flush.written_after:
+            if suspension.killed:
+                cause = "a broker did not stop cleanly"
+            elif suspension.phase == SuspensionPhase.STOPPING:
+                cause = "the brokers have not stopped yet"
         return f"the newest records may be only on the volumes: {suspension.unflushed or cause}"
     message = "everything that was committed before the suspension is in the bucket"
     if count := flush.opted_out_count:
