@@ -5,7 +5,7 @@ The Gateway API is optional. If routes cannot be read, the pass continues withou
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from strandline_broker.cluster.kubernetes_api import Denied, NotServed
@@ -13,6 +13,7 @@ from strandline_broker.cluster.model import LABEL_CLUSTER, Object
 from strandline_operator.controller.conditions import Problem, Reason, first_names
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.exposure import open_to
 from strandline_operator.kubernetes.plan import Key, key_of
 from strandline_operator.kubernetes.services import GATEWAY_API_VERSION, tls_routes
 
@@ -41,19 +42,31 @@ async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
     return Routes({key_of(route): route for route in found})
 
 
-def authentication_problems(blueprint: Blueprint) -> Iterator[Problem]:
+def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]) -> Iterator[Problem]:
     """Yield a note if clients outside the Kubernetes cluster need no credentials."""
     names = [
         f"{listener.name} ({listener.type})"
         for listener in blueprint.listeners
         if listener.external and listener.authentication == NO_AUTHENTICATION
     ]
+    services = sorted(name for (kind, name), obj in observed.items() if kind == "Service" and open_to(obj))
     if names:
+        target = f"listener {', '.join(names)}; set its authentication"
+    elif services:
+        target = f"Service {first_names(services)}, until all brokers have restarted with the new listeners"
+    else:
+        return
+    message = f"clients outside the Kubernetes cluster can connect without credentials to {target}"
+    yield Problem(Reason.UNAUTHENTICATED_LISTENER, message, ready=True, note=True)
+
+
+def closing_problems(services: Sequence[str]) -> Iterator[Problem]:
+    """Yield why a change of the brokers waits for these Services (`exposure.outdated_services`)."""
+    if services:
         message = (
-            f"clients outside the Kubernetes cluster can connect without credentials to listener {', '.join(names)}; "
-            "set its authentication"
+            f"brokers keep their authentication until Service {first_names(services)} is updated or gone"
         )
-        yield Problem(Reason.UNAUTHENTICATED_LISTENER, message, ready=True, note=True)
+        yield Problem(Reason.ROLLING_UPDATE, message, ready=True)
 
 
 def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacle: str) -> Iterator[Problem]:

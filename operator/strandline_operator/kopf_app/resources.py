@@ -38,7 +38,12 @@ from strandline_operator.controller.conditions import (
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
-from strandline_operator.kopf_app.listeners import authentication_problems, read_routes, route_problems
+from strandline_operator.kopf_app.listeners import (
+    authentication_problems,
+    closing_problems,
+    read_routes,
+    route_problems,
+)
 from strandline_operator.kopf_app.restore import (
     authorization_problems,
     is_restore_possible,
@@ -65,7 +70,7 @@ from strandline_operator.kubernetes.blueprint import (
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.exposure import withhold_endpoints
+from strandline_operator.kubernetes.exposure import outdated_services, withhold_endpoints
 from strandline_operator.kubernetes.objects import (
     ANNOTATION_EVICTABLE_VOLUMES,
     children,
@@ -248,9 +253,12 @@ class ResourceLoop:
             # The pods keep their former spec, so the Services and permissions that they use must not change either.
             steps = [one for one in steps if isinstance(one, Apply) and key_of(one.object) not in observed]
         missing = await self._missing_secrets(blueprint, steps)
-        unapplied = await self._execute_all(steps, observed, hold=bool(missing or template.rejected))
+        closing = outdated_services(blueprint, desired, observed)
+        unapplied = await self._execute_all(
+            steps, observed, hold=bool(missing or closing or template.rejected)
+        )
         unapplied = "spec.pod" if template.rejected else unapplied
-        if missing or unapplied:
+        if missing or closing or unapplied:
             await self._follow_suspension(blueprint, observed, state)
         placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
@@ -271,13 +279,13 @@ class ResourceLoop:
             *template_problems(template, serving=stateful_set is not None),
         ]
         unrouted = list(route_problems(blueprint, observed, route_obstacle))
-        problems += [*growing, *rolling.problems, *unrouted]
+        problems += [*growing, *rolling.problems, *unrouted, *closing_problems(closing)]
         if missing:
             problems.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
         warnings = await self._warnings(blueprint) if stateful_set is not None else {}
         problems += pod_problems(self.pods.pods.values(), warnings, state)
         self._report_status(blueprint, observed, (*problems, *self._rejected))
-        if not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
+        if closing or not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
             return _FAST_POLL_S
         awaited = (
             missing
@@ -589,6 +597,7 @@ class ResourceLoop:
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
     ) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+        problems += tuple(authentication_problems(blueprint, observed))
         listeners = listener_statuses(blueprint, services, self.pods.pods.values())
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
         self._controller.report_platform(
@@ -611,8 +620,7 @@ def _spec_version(obj: object) -> tuple[int, bool] | None:
 
 
 def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
-    """Yield the parts of the spec that are unsafe or cannot be applied, and foreign objects with conflicting names."""
-    yield from authentication_problems(blueprint)
+    """Yield the parts of the spec that cannot be applied, and foreign objects with conflicting names."""
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (

@@ -5,6 +5,12 @@ broker requires authentication only after its restart, which waits for a missing
 Service therefore selects no pod until its brokers run the new configuration. It still gets its address, which the
 certificate may need. A Service whose type changes counts as new, because it reaches other clients.
 
+The Service of a listener without authentication records which clients it admits (`ANNOTATION_OPEN_TO`), until its brokers
+require authentication. If those clients change in the meantime, the Service counts as new too.
+
+The opposite change closes a listener and removes its authentication. The API server may reject the new Service, or keep a
+deleted one for a while, so the brokers keep their configuration until then (`outdated_services`).
+
 If the installation does not allow TLSRoutes, the operator has no permission to delete existing ones. Their Services then
 select no pod either.
 """
@@ -15,22 +21,24 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from strandline_broker.cluster.model import Object
-from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint
+from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint, checksum
 from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
-from strandline_operator.kubernetes.plan import Key, key_of
+from strandline_operator.kubernetes.plan import Key, is_owned, key_of
 from strandline_operator.kubernetes.services import POD_NAME_LABEL, tls_routes
 
 LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
 """No pod has this label, so a Service that selects it has no endpoints."""
 LABEL_ROUTES_DISABLED: Final = "strandline.io/routes-disabled"
 """The same, for the Service of a TLSRoute that the installation does not allow."""
+ANNOTATION_OPEN_TO: Final = "strandline.io/open-to"
+"""Marks a Service whose brokers may require no credentials. The value is a digest of what decides who can reach it."""
 
 
 def withhold_endpoints(
     blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object], pods: Collection[Object]
 ) -> list[Object]:
     """Return `desired`, in which the Services that must not reach brokers select nothing."""
-    (config,) = (_config_of(obj["spec"]["template"]) for obj in desired if obj["kind"] == "StatefulSet")
+    config = _desired_config(desired)
     # Until the StatefulSet is updated, a pod that is missing now returns with the former template.
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
     templates = [] if stateful_set is None else [stateful_set["spec"]["template"]]
@@ -41,24 +49,68 @@ def withhold_endpoints(
         if listener.external and listener.authentication != NO_AUTHENTICATION
     }
     internal = (blueprint.headless_service, blueprint.bootstrap_service)
-    disallowed = () if blueprint.settings.tls_routes else tls_routes(blueprint)
-    unrouted = {("Service", route["metadata"]["name"]) for route in disallowed}
-
-    def must_wait(obj: Object) -> bool:
-        if obj["kind"] != "Service" or obj["metadata"]["name"] in internal:
-            return False
-        existing = observed.get(key_of(obj))
-        port = obj["spec"]["ports"][0]["targetPort"]
-        if existing is not None and _exposes(existing, obj["spec"]["type"], port):
-            return False  # A Service that already has clients on this port is never interrupted.
-        return port in ports and any(_serves(pod, obj["spec"]["selector"], port) for pod in outdated)
+    routes = {route["metadata"]["name"]: route["spec"] for route in tls_routes(blueprint)}
+    clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
 
     def restricted(obj: Object) -> Object:
-        if key_of(obj) in unrouted:
+        name = obj["metadata"]["name"]
+        if obj["kind"] != "Service" or name in internal:
+            return obj
+        if name in routes and not blueprint.settings.tls_routes:
             return _without_endpoints(obj, LABEL_ROUTES_DISABLED)
-        return _without_endpoints(obj, LABEL_AWAITING_RESTART) if must_wait(obj) else obj
+        spec, existing = obj["spec"], observed.get(key_of(obj))
+        port, ranges = spec["ports"][0]["targetPort"], spec.get("loadBalancerSourceRanges")
+        audience = checksum([obj["metadata"]["annotations"], ranges, routes.get(name), clients])
+        if port not in ports:
+            return _marked_open(obj, audience)
+        if not any(_serves(pod, spec["selector"], port) for pod in outdated):
+            return obj
+        # A Service that keeps its clients and its port is never interrupted.
+        if existing is not None and _exposes(existing, spec["type"], port):
+            if not open_to(existing):
+                return obj
+            if open_to(existing) == audience:
+                return _marked_open(obj, audience)
+        return _without_endpoints(obj, LABEL_AWAITING_RESTART)
 
     return [restricted(obj) for obj in desired]
+
+
+def outdated_services(
+    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object]
+) -> list[str]:
+    """Return the external Services that must change or go before brokers stop requiring credentials on their port."""
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    if stateful_set is None or _config_of(stateful_set["spec"]["template"]) == _desired_config(desired):
+        return []
+    ports = [
+        listener.port for listener in blueprint.listeners if listener.authentication == NO_AUTHENTICATION
+    ]
+    return sorted(
+        name
+        for (kind, name), obj in observed.items()
+        if kind == "Service"
+        and name not in (blueprint.headless_service, blueprint.bootstrap_service)
+        and is_owned(obj, blueprint.cluster.uid)
+        and not open_to(obj)
+        and any(_exposes(obj, obj["spec"].get("type"), port) for port in ports)
+    )
+
+
+def open_to(service: Object) -> str:
+    """Return a Service's `ANNOTATION_OPEN_TO`, or an empty string."""
+    return str((service["metadata"].get("annotations") or {}).get(ANNOTATION_OPEN_TO, ""))
+
+
+def _marked_open(service: Object, audience: str) -> Object:
+    metadata = service["metadata"]
+    annotations = {**metadata["annotations"], ANNOTATION_OPEN_TO: audience}
+    return {**service, "metadata": {**metadata, "annotations": annotations}}
+
+
+def _desired_config(desired: Sequence[Object]) -> str | None:
+    (config,) = (_config_of(obj["spec"]["template"]) for obj in desired if obj["kind"] == "StatefulSet")
+    return config
 
 
 def _config_of(pod: Object) -> str | None:

@@ -156,6 +156,8 @@ class FakeApi:
             merged = _merged(old, content)
             if content.get("kind") == "Service":
                 merged["spec"]["selector"] = content["spec"]["selector"]  # an atomic map
+                # The operator owns these annotations, so an apply removes those that it omits.
+                merged["metadata"]["annotations"] = content["metadata"]["annotations"]
             return await self.put(path, merged)
         old = self._found(path)
         if content_type.startswith("application/json-patch"):

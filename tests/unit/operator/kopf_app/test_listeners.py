@@ -10,7 +10,7 @@ from tests.harness.operator.kopf_app.bench import PODS, ROOT, SERVICES, bench
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
-from strandline_broker.cluster.kubernetes_api import Denied
+from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
 from strandline_operator.controller.conditions import conditions
 from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
 from strandline_operator.kubernetes.exposure import LABEL_AWAITING_RESTART
@@ -18,6 +18,7 @@ from strandline_operator.kubernetes.services import POD_NAME_LABEL
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
 ROUTES = f"/apis/{GATEWAY_API}/namespaces/shop/tlsroutes"
+CONFIG = "/api/v1/namespaces/shop/configmaps/demo-broker-config"
 WITH_ROUTES = dataclasses.replace(SETTINGS, tls_routes=True)
 ROUTED = {
     "name": "GW",
@@ -46,6 +47,20 @@ async def until(b, condition):
         while not condition():
             b.now += 1
             await asyncio.sleep(0.5)
+
+
+async def restart(b, broker_id):
+    template, started = b.api.objects[ROOT]["spec"]["template"], pod(broker_id)
+    metadata = started["metadata"]
+    metadata["annotations"] = template["metadata"]["annotations"]
+    metadata["labels"] |= {**template["metadata"]["labels"], POD_NAME_LABEL: metadata["name"]}
+    await b.api.put(f"{PODS}/{metadata['name']}", started | {"spec": template["spec"]})
+
+
+def reached(b, service):
+    selector = b.service(service)["spec"]["selector"].items()
+    pods = (obj["metadata"] for path, obj in b.api.objects.items() if path.startswith(PODS))
+    return sum(selector <= metadata["labels"].items() for metadata in pods)
 
 
 def test_routes_follow_the_brokers_and_the_listener():
@@ -79,18 +94,6 @@ def test_a_new_load_balancer_reaches_only_brokers_that_require_authentication():
         "tls": {"secretName": "tls"},
         "authentication": {"type": "scram-sha-512"},
     }
-
-    async def restart(b, broker_id):
-        template, started = b.api.objects[ROOT]["spec"]["template"], pod(broker_id)
-        metadata = started["metadata"]
-        metadata["annotations"] = template["metadata"]["annotations"]
-        metadata["labels"] |= {**template["metadata"]["labels"], POD_NAME_LABEL: metadata["name"]}
-        await b.api.put(f"{PODS}/{metadata['name']}", started | {"spec": template["spec"]})
-
-    def reached(b, service):
-        selector = b.service(service)["spec"]["selector"].items()
-        pods = (obj["metadata"] for path, obj in b.api.objects.items() if path.startswith(PODS))
-        return sum(selector <= metadata["labels"].items() for metadata in pods)
 
     async def scenario():
         names = ("demo-bootstrap-app", "demo-broker-0-app", "demo-broker-1-app", "demo-bootstrap")
@@ -143,6 +146,74 @@ def test_a_node_port_that_becomes_a_load_balancer_waits_for_authentication():
             await until(b, lambda: "there is no Secret tls" in str(b.conditions()))
             for name in ("demo-bootstrap-out", "demo-broker-0-out"):
                 assert LABEL_AWAITING_RESTART in b.service(name)["spec"]["selector"]
+
+    virtual_run.run(scenario())
+
+
+BALANCED = {"name": "GW", "port": 9094, "type": "LoadBalancer"}
+
+
+@pytest.mark.parametrize(
+    ("listener", "before", "after", "policy"),
+    [
+        (BALANCED, {}, {}, {}),
+        (BALANCED, {"loadBalancerSourceRanges": ["10.0.0.0/8"]}, {}, {}),
+        (BALANCED, {"serviceAnnotations": {"example.org/scheme": "internal"}}, {}, {}),
+        (BALANCED, {}, {}, {"clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}),
+        (ROUTED, {}, {"parentRefs": [{"name": "public"}]}, {}),
+    ],
+    ids=["same clients", "source ranges", "annotations", "network policy", "gateway"],
+)
+def test_an_open_listener_gets_no_new_clients_until_its_authentication_applies(
+    listener, before, after, policy
+):
+    secure = listener | {"tls": {"secretName": "new"}, "authentication": {"type": "scram-sha-512"}}
+    names = ("demo-bootstrap-gw", "demo-broker-0-gw")
+
+    async def scenario():
+        async with bench(WITH_ROUTES, listeners=[listener | before], networkPolicy=policy) as b:
+            await add_certificate(b)
+            await until(b, lambda: ROOT in b.api.objects)
+            await restart(b, 0)
+            await b.respec(listeners=[secure | before])
+            await until(b, lambda: "SecretNotFound" in b.conditions())
+            assert [reached(b, name) for name in names] == [1, 1]
+            assert "until all brokers have restarted" in b.conditions()["UnauthenticatedListener"]
+
+            await b.respec(listeners=[secure | after], networkPolicy={})
+            await asyncio.sleep(1)
+            is_unchanged = not (before or after or policy)
+            assert [reached(b, name) for name in names] == [is_unchanged] * 2
+
+            await b.api.put("/api/v1/namespaces/shop/secrets/new", {"metadata": {"name": "new"}})
+            await until(b, lambda: '"new"' in json.dumps(b.api.objects[ROOT]))
+            await restart(b, 0)
+            await until(b, lambda: [reached(b, name) for name in names] == [1, 1])
+            await until(b, lambda: "UnauthenticatedListener" not in b.conditions())
+
+            await b.respec(listeners=[secure | before | {"authentication": {"type": "tls"}}])
+            await asyncio.sleep(1)
+            assert [reached(b, name) for name in names] == [1, 1], "later restarts interrupt no client"
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("change", [{"loadBalancerSourceRanges": ["10.0.0.0/88"]}, {"type": "ClusterIP"}])
+def test_brokers_keep_their_authentication_until_the_load_balancer_has_changed(change):
+    async def scenario():
+        async with bench(listeners=[BALANCED | {"authentication": {"type": "scram-sha-512"}}]) as b:
+            await until(b, lambda: ROOT in b.api.objects)
+
+            def requires_credentials():
+                return "SASL" in b.api.objects[CONFIG]["data"]["broker.yaml"]
+
+            b.api.refusals["-gw"] = ApiRejection(422, "Invalid", "rejected")
+            await b.respec(listeners=[BALANCED | change])
+            await until(b, lambda: "rejected" in b.conditions().get("Stalled", ""))
+            assert requires_credentials()
+            assert "keep their authentication until" in b.conditions()["RollingUpdate"]
+            b.api.refusals.clear()
+            await until(b, lambda: not requires_credentials())
 
     virtual_run.run(scenario())
 
@@ -228,7 +299,7 @@ def test_a_rejection_by_the_gateway_is_reported_until_the_route_changes(generati
 def test_an_open_external_listener_has_a_condition_that_affects_no_other(fields, warned):
     blueprint = blueprint_of_spec({"listeners": [{"name": "OUT", "port": 9094, **fields}]})
     found = conditions(
-        authentication_problems(blueprint), ready_message="", generation=1, previous=(), now_ms=0
+        authentication_problems(blueprint, {}), ready_message="", generation=1, previous=(), now_ms=0
     )
     holding = {condition["type"] for condition in found if condition["status"] == "True"}
     assert holding == ({"Ready", "UnauthenticatedListener"} if warned else {"Ready"})
