@@ -541,6 +541,7 @@ class LeaderFetcher:
                     del self._delayed[key]
                     self._dropped.pop(key, None)
                     self._changed[key] = None
+                    self._session.repeat(key)
         return max(1, round(wait_s * 1000))
 
     # -- responses -----------------------------------------------------------------------------------------------------
@@ -800,7 +801,8 @@ class FollowerSession:
     def __init__(self) -> None:
         self._id = 0
         self._epoch = _INITIAL_EPOCH
-        self._sent: dict[FetchKey, FetchPartition] = {}
+        self._sent: dict[FetchKey, FetchPartition | None] = {}
+        """The last entry of each partition in the session, or None if it must be sent again."""
 
     @property
     def established(self) -> bool:
@@ -812,17 +814,23 @@ class FollowerSession:
         self._epoch = _INITIAL_EPOCH
         self._sent.clear()
 
+    def repeat(self, key: FetchKey) -> None:
+        """Name a partition in the next request even if its entry is unchanged, so that the leader reads it at once."""
+        if key in self._sent:
+            self._sent[key] = None
+
     def request(
         self, changed: Mapping[FetchKey, FetchPartition], dropped: Iterable[FetchKey]
     ) -> SessionRequest:
         """Return the next request. Without a session, `changed` must contain all partitions."""
         if self._epoch == _INITIAL_EPOCH:
             self._sent = dict(changed)
-            return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(self._sent), [])
+            return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(changed), [])
         sent = self._sent
         forgotten: dict[bytes, list[int]] = {}
         for key in dropped:
-            if sent.pop(key, None) is not None:
+            if key in sent:
+                del sent[key]
                 forgotten.setdefault(key[0], []).append(key[1])
         updated: dict[bytes, list[FetchPartition]] = {}
         for key, entry in changed.items():

@@ -131,9 +131,8 @@ def test_a_partition_is_dropped_after_an_error_and_then_retried(code: ErrorCode)
         await bench.leader.asked(1)
         bench.leader.answer(bench.row(code=code))
         again = await bench.leader.asked(2)
-        assert (again.session_id, again.topics, again.forgotten) == (77, [], []), (
-            "its session still names the partition"
-        )
+        assert (again.session_id, again.forgotten) == (77, [])
+        assert entry(again) == (3, 0, -1), "the leader would not read it again before its next full scan"
         bench.leader.answer(bench.row(records(0, 3, b"a")))
         assert entry(await bench.leader.asked(3)) == (3, 1, 3)
 
@@ -195,7 +194,7 @@ def test_a_bug_ends_neither_the_copying_nor_that_of_other_partitions(
         monkeypatch.setattr(Partition, "append_from_leader", fail_first)
         await bench.leader.asked(1)
         bench.leader.answer(bench.row(records(0, 3, b"a")))
-        assert (await bench.leader.asked(2)).topics == [], "asked again from the same offset"
+        assert entry(await bench.leader.asked(2)) == (3, 0, -1)
         bench.leader.answer(bench.row(records(0, 3, b"a")))
         await bench.leader.asked(3)
         assert bench.log.end_offset == 1
@@ -211,7 +210,7 @@ def test_corrupt_records_are_not_appended() -> None:
         damaged = bytearray(records(0, 3, b"abcdef"))
         damaged[-2] ^= 1
         bench.leader.answer(bench.row(bytes(damaged)))
-        assert (await bench.leader.asked(2)).topics == [], "asked again from the same offset"
+        assert entry(await bench.leader.asked(2)) == (3, 0, -1)
         assert bench.log.end_offset == 0
 
     scenario(test)
