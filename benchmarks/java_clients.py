@@ -14,7 +14,11 @@ from benchmarks.load import LoadError
 
 VALUE_BYTES = 500
 # The optimizing compiler would compete with the brokers for minutes. A large young generation makes collections rare.
-_JVM = ("-Xms1G", "-Xmx1G", "-Xmn768M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:+AlwaysPreTouch")
+# With the default metaspace, loading classes causes a full collection, which pauses all clients for 100 ms.
+_JVM = (
+    *("-Xms1G", "-Xmx1G", "-Xmn768M", "-XX:MetaspaceSize=256M"),
+    *("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:+AlwaysPreTouch"),
+)
 
 
 class Shape(NamedTuple):

@@ -55,6 +55,10 @@ class RawClient:
     def ask(self, request: bytes) -> bytes:
         """Send a framed request and return its response without the length prefix."""
         self.socket.sendall(request)
+        return self.receive()
+
+    def receive(self) -> bytes:
+        """Wait for the next response, and return it without the length prefix."""
         (length,) = struct.unpack(">i", self._exactly(4))
         return self._exactly(length)
 

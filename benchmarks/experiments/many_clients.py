@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from unittest.mock import patch
 
-from benchmarks import counts, cpu, java_clients, processes, topics
+from benchmarks import controls, counts, cpu, java_clients, processes, relay, thin_clients, topics
 from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.experiment import (
     FSYNC,
@@ -23,12 +23,13 @@ from benchmarks.java_clients import Services, Shape
 KAFKA_C1 = System("Kafka, C1 only", is_kafka=True)
 PER_S = 300
 _TOPIC = "events"
+_THIN_TOPIC = "thin"
 _SHAPE = Shape(partitions=24, producers=20, groups=3, members=3)
 _EARLIER_COMMIT = "863d7dfb"
 _MEASURED_S = 10
 _COUNTED_S = 5
 """Both durations are multiples of the consumers' commit interval."""
-_WARM_UP_S = 3
+_WARM_UP_S = 6
 _JVM_WARM_UP_S = 40
 _JVM_WARM_UP_PER_S = 600
 _ONLY_C1 = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=240m"
@@ -47,7 +48,17 @@ def measure(system: System, workspace: Workspace) -> Values:
             if not system.syncs:
                 services.send(warm_up, PER_S, linger_ms=0)
                 values |= prefixed("no_linger", services.send(records, PER_S, linger_ms=0))
-            return values | _count(cluster, services, workspace.scaled(PER_S * _COUNTED_S))
+            values |= _count(cluster, services, workspace.scaled(PER_S * _COUNTED_S))
+        if not system.syncs:
+            topics.create(cluster, _THIN_TOPIC, _SHAPE.partitions)
+            values |= prefixed("thin", thin_clients.latency(cluster, _THIN_TOPIC, _SHAPE, records, PER_S))
+    if not system.is_kafka and system.commit is None:
+        relayed = workspace.scaled(PER_S * _COUNTED_S)
+        values["relay_cpu_ms"] = relay.cpu_ms_per_record(
+            workspace.directory, relayed, PER_S, _SHAPE.groups, syncs=system.syncs
+        )
+        values["slowdown"] = controls.slowdown_after_sleep(1 / PER_S)
+    return values
 
 
 def _measure_cpu(cluster: Cluster, services: Services, records: int) -> Values:
@@ -95,6 +106,12 @@ EXPERIMENT = Experiment(
         "and include the followers' requests. They depend little on the machine, but fall when a busy broker handles "
         "several records together."
         "\n\n"
+        "Three controls show the machine's share. *Thin clients* repeat the load with `linger.ms=0` on raw sockets, so "
+        "that a JVM does not compete with the brokers for the cores. The *relay* is three asyncio processes that pass "
+        "the same number of messages and append the records, but parse and check nothing. The *slowdown* compares the "
+        "CPU time of a few calls to Python's library after a sleep with that in a tight loop. At this rate, a broker "
+        "handles most requests just after it wakes."
+        "\n\n"
         "Each Strandline column is the mean of two new clusters, and the second pass takes the columns in reverse order. "
         f"Kafka runs once, after {_JVM_WARM_UP_S} s at {_JVM_WARM_UP_PER_S:,} records a second. The JVM's optimizing "
         "compiler would fill two cores for minutes and dominate the latency, so Kafka uses only the quick compiler (C1). "
@@ -112,6 +129,10 @@ EXPERIMENT = Experiment(
         Row("no_linger_p50_ms", "with `linger.ms=0`: end-to-end latency p50", "ms"),
         Row("no_linger_p99_ms", "with `linger.ms=0`: end-to-end latency p99", "ms"),
         Row("machine_cores", "load of the machine, with the clients", "cores"),
+        Row("thin_p50_ms", "control, thin clients: end-to-end latency p50", "ms"),
+        Row("thin_p99_ms", "control, thin clients: end-to-end latency p99", "ms"),
+        Row("relay_cpu_ms", "control: CPU of the relay", "ms/record"),
+        Row("slowdown", f"control: slowdown of Python after a sleep of {1000 / PER_S:.0f} ms", "times"),
     ),
     measure=measure,
     suites={

@@ -162,9 +162,6 @@ EXPERIMENT = Experiment(
         "The test machine is a virtual machine that returns free memory to its host, so writing to idle memory costs "
         "several times more. The two `writev` controls show this effect, which is larger than the difference between the "
         "systems. Before each produce load, the benchmark therefore fills and frees as much page cache as the load needs."
-        "\n\n"
-        "**The recorded table predates this method.** It comes from one pass without recycled memory. Its control costs "
-        "twice as much beside *Replicated* as beside *Fsync*, so its produce rows do not compare the systems."
     ),
     rows=(
         Row("large_cpu_s_per_gb", "produce, 1 MB batches: CPU", "s/GB"),

@@ -65,7 +65,7 @@ EXPERIMENT = Experiment(
     method=(
         "Eight partitions with three replicas and the same leader, records of 1 KiB and `acks=all`. *Strandline encrypted* "
         "is *Replicated* with TLS between brokers, which is the default on Kubernetes. Memory is recycled before each "
-        "load, as for one broker. The recorded table predates that step, so its CPU figures do not compare the systems."
+        "load, as for one broker."
     ),
     rows=(
         Row("large_leader_s_per_gb", "produce, 1 MB batches: CPU of the leader", "s/GB"),
