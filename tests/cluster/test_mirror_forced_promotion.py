@@ -16,23 +16,33 @@ ORDERS = "shop.orders"
 FORCE = replace(SPEC, promote=(Selector(ORDERS, force=True),))
 
 
+async def start_other_copier(both):
+    """Let a second copier copy one record. The returned coroutine function lets it copy another, and then kills it."""
+    await both.source.create(ORDERS)
+    await both.source.produce(ORDERS, b"a")
+    other = Pair(both.source, both.target)
+    await other.start()
+    await other.copied(1)
+
+    async def append_second_record():
+        await both.source.produce(ORDERS, b"b")
+        await other.copied(2)
+        await other.kill()
+
+    return append_second_record
+
+
 @pytest.mark.parametrize(("owner", "step"), [("groups", "copy"), ("mirror", "store")])
 def test_the_final_end_includes_what_another_copier_appends_during_the_promotion(owner, step, tmp_path):
     async def scenario():
         async with pair(tmp_path) as both:
-            await both.source.create(ORDERS)
-            await both.source.produce(ORDERS, b"a")
-            other = Pair(both.source, both.target)
-            await other.start()
-            await other.copied(1)
+            append_second_record = await start_other_copier(both)
             copier = both.new_copier(FORCE)
             original = getattr(getattr(copier, owner), step)
 
             async def append_meanwhile(*arguments):
                 if copier.mirror.topics[ORDERS].frozen and await both.target.offset(ORDERS) == 1:
-                    await both.source.produce(ORDERS, b"b")
-                    await other.copied(2)
-                    await other.kill()
+                    await append_second_record()
                 return await original(*arguments)
 
             with mock.patch.object(getattr(copier, owner), step, append_meanwhile):
@@ -66,17 +76,11 @@ def test_a_copier_stops_appending_when_force_is_requested(tmp_path):
 def test_records_that_arrive_just_before_the_setting_stay_and_are_reported_as_not_copied(tmp_path):
     async def scenario():
         async with pair(tmp_path) as both:
-            await both.source.create(ORDERS)
-            await both.source.produce(ORDERS, b"a")
-            other = Pair(both.source, both.target)
-            await other.start()
-            await other.copied(1)
+            append_second_record = await start_other_copier(both)
             alter_settings = calls.alter_settings
 
             async def append_first(*arguments):
-                await both.source.produce(ORDERS, b"b")
-                await other.copied(2)
-                await other.kill()
+                await append_second_record()
                 await alter_settings(*arguments)
 
             with mock.patch.object(calls, "alter_settings", append_first):
