@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import random
 from dataclasses import replace
 
 from tests.harness.in_process import eventually, run, until
@@ -11,9 +12,11 @@ from tests.harness.trio import patch_spec
 from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.commands.topic_copy import copy_topic
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.status import Reason
+from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
 ACLS = replace(SPEC, acls=True)
 
@@ -216,5 +219,27 @@ def test_groups_that_the_source_hides_are_reported(tmp_path):
             await both.start(replace(SPEC, promote=SHOP))
             await both.until(lambda status: any(problem in topic.blockers for topic in status.topics))
             assert "mirror.promoted" not in both.target.broker.view.topics["shop.orders"].config
+
+    run(scenario())
+
+
+def test_a_topic_copy_in_the_target_does_not_stop_the_mirror(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            for cluster in (source, target):
+                await authorize(cluster)
+            await source.create("shop.orders")
+            await source.produce("shop.orders", b"a")
+            await create(source, rule("shop.orders", "alice"))
+            await both.start(ACLS)
+            await both.copied(1)
+            request = CopyRequest("shop.orders", "shop.orders-saved", None)
+            seams = both.network.of("user"), both.clock, random.Random(0)
+            await copy_topic(request, TopicCopier(request, target.endpoint, *seams))
+            await create(source, rule("shop.orders", "alice", Permission.DENY))
+            await both.start(ACLS)
+            status = await both.until(lambda status: status.acls == 2)
+            assert ([topic.name for topic in status.topics], status.all_problems()) == (["shop.orders"], [])
 
     run(scenario())

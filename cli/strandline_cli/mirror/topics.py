@@ -92,10 +92,13 @@ class Topics:
             mirror.source.topics
         )
         if mirror.spec.copy is None:
+            # `strandline topics copy` also sets `mirror.source`, but to a topic of the target itself.
+            own = f"{mirror.target.id}/"
             names |= {
                 name
                 for (name, _), settings in self._settings[Side.TARGET].items()
-                if isinstance(settings, RequestError) or MIRROR_SOURCE in settings
+                if isinstance(settings, RequestError)
+                or (MIRROR_SOURCE in settings and not settings[MIRROR_SOURCE].value.startswith(own))
             }
         mirror.promoted_names |= {name for name, topic in mirror.topics.items() if topic.promoted}
         topics = {}
