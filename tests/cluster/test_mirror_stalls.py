@@ -1,6 +1,7 @@
 """The copier stalls a partition or a topic with a reason, and never skips or replaces a record silently."""
 
 import asyncio
+from functools import partial
 
 import click
 from tests.harness.in_process import eventually, leads, run
@@ -148,29 +149,37 @@ def test_a_marker_that_only_the_target_has_is_a_divergence(tmp_path):
 def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_path):
     settings = {"cleanup.policy": "compact", "segment.ms": "100", "delete.retention.ms": "1000"}
     settings |= {"min.cleanable.dirty.ratio": "0"}
+    longer = {"delete.retention.ms": "86400000"}
+    changes = {"shop.gone": {}, "shop.raised": longer, "shop.uncompacted": {"cleanup.policy": "delete"}}
 
     async def scenario():
         async with pair(tmp_path, log_cleaner_backoff_ms="500") as both:
             source = both.source
-            for name in ("shop.gone", "shop.whole"):
+            for name in (*changes, "shop.whole"):
                 await source.create(name, 1, settings)
                 await source.produce(name, b"value", key=b"key")
             await both.start()
-            await both.copied(1, 1)
+            await both.copied(1, 1, 1, 1)
             await both.kill()
-            await source.produce("shop.gone", None, key=b"key")
+            for name in changes:
+                await source.produce(name, None, key=b"key")
             for number in range(6):
                 await asyncio.sleep(1)
-                for name in ("shop.gone", "shop.whole"):
+                for name in (*changes, "shop.whole"):
                     await source.produce(name, b"value", key=b"%d" % number)
-            await eventually(lambda: source.read("shop.gone"), lambda records: records[0].offset == 2)
+            for name in changes:
+                await eventually(partial(source.read, name), lambda records: records[0].offset == 2)
+            for name, change in (*changes.items(), ("shop.whole", longer)):
+                if change:
+                    await source.retry(partial(calls.alter_settings, name=name, settings=change))
+            await asyncio.sleep(1)
 
             await both.start()
             assert "shop.gone-0" in await both.problem(Reason.TOMBSTONES_MAY_BE_MISSING)
-            await both.copied(1, 7)
+            stalled = reasons(await both.copied(1, 1, 1, 7))
+            assert [stalled[name] for name in changes] == [[Reason.TOMBSTONES_MAY_BE_MISSING]] * 3
 
             # A longer retention does not bring the tombstone back.
-            longer = {"delete.retention.ms": "86400000"}
             await source.retry(lambda client: calls.alter_settings(client, "shop.gone", longer))
             await asyncio.sleep(3)
             await both.start()

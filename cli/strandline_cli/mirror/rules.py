@@ -178,6 +178,15 @@ def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
     )
 
 
+def may_lack_tombstones(complete_ms: int | None, now_ms: int, settings: Mapping[str, str]) -> bool:
+    """Return whether a source with these settings may have removed a tombstone that was written after `complete_ms`."""
+    if complete_ms == INCOMPLETE_MS:
+        return True
+    if "compact" not in settings.get("cleanup.policy", ""):
+        return False
+    return complete_ms is None or now_ms - complete_ms > int(settings.get("delete.retention.ms", 0))
+
+
 def check_tombstones(
     name: str, gap: int | None, complete_ms: int | None, now_ms: int, settings: Mapping[str, str]
 ) -> Problem | None:
@@ -185,13 +194,8 @@ def check_tombstones(
 
     The source keeps both for `delete.retention.ms`, and their removal leaves a gap.
     """
-    if gap is None:
+    if gap is None or not may_lack_tombstones(complete_ms, now_ms, settings):
         return None
-    if complete_ms != INCOMPLETE_MS:
-        if "compact" not in settings.get("cleanup.policy", ""):
-            return None
-        if complete_ms is not None and now_ms - complete_ms <= int(settings.get("delete.retention.ms", 0)):
-            return None
     return Problem(
         Reason.TOMBSTONES_MAY_BE_MISSING,
         f"{name}: the copy is further behind than delete.retention.ms, and the source has compacted records from offset "

@@ -14,7 +14,7 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.append_mirrored import MirroredAppend
 from strandline_broker.wire.primitives import Buffer
 from strandline_cli.mirror import calls, checkpoint, rules
-from strandline_cli.mirror.checkpoint import Checkpoint
+from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
@@ -226,6 +226,17 @@ class Topic:
     def note(self, step: str, problem: Problem | None, now: float) -> None:
         """Record the outcome of a step."""
         self.step_problems.setdefault(step, TrackedProblem()).set(problem, now)
+
+    def mark_incomplete(self, now_ms: int) -> None:
+        """Mark the partitions that are further behind than the target's `delete.retention.ms`. Catching up ends that.
+
+        The target has the settings that a copier last saw in the source. A later change brings no tombstone back.
+        """
+        settings = {name: setting.value for name, setting in (self.target_settings or {}).items()}
+        for partition in self.partitions:
+            complete_ms = partition.state.complete_ms
+            if complete_ms is not None and rules.may_lack_tombstones(complete_ms, now_ms, settings):
+                partition.state = partition.state._replace(complete_ms=INCOMPLETE_MS)
 
 
 @dataclass(eq=False)

@@ -132,6 +132,7 @@ class Topics:
             )
         if isinstance(ours, Mapping):
             topic.target_settings = ours
+            topic.mark_incomplete(mirror.clock.now_ms())
             topic.promoted |= MIRROR_PROMOTED in ours and ours[MIRROR_PROMOTED].value == "true"
         errors = (
             theirs,
@@ -223,6 +224,7 @@ class Topics:
                 start = mirror.spec.copy.starts.get(partition.index)
                 first = None if start is None else min(start, cut)
                 partition.state = partition.state._replace(cut=cut, first_offset=first)
+        topic.mark_incomplete(mirror.clock.now_ms())
         mirror.work.set()
 
     async def maintain(self) -> None:
