@@ -58,8 +58,9 @@ def test_a_migration_keeps_offsets_transactions_and_groups(tmp_path):
             assert await target.committed("cut-over") == {(ORDERS, 0): 7, (ORDERS, 1): 0}
             assert await target.produce(ORDERS, b"new") == ErrorCode.NONE
             assert both.copier.status().all_problems() == []
+            await target.commit("wiki.mirror", ORDERS, 1)
             lags = await GroupLags(target.broker).compute()
-            assert [entry.group for entry in lags.shown] == ["shop.billing"], (
+            assert {entry.group for entry in lags.shown} == {"shop.billing", "wiki.mirror"}, (
                 "the copier's groups have no lag"
             )
 

@@ -35,6 +35,11 @@ def is_copier_group(group: str) -> bool:
     return group.endswith(_CHECKPOINT_SUFFIX) or group in (CUT_OVER_GROUP, PROMOTIONS_GROUP)
 
 
+def is_copier_group_of(group: str, topic: str) -> bool:
+    """Return whether a group's offsets in a topic are a copier's, provided that the topic has `mirror.source`."""
+    return group in (CUT_OVER_GROUP, PROMOTIONS_GROUP, checkpoint_group(topic))
+
+
 def mirror_source(cluster_id: str, topic_id: str) -> str:
     """Return the `mirror.source` of a topic's copies. `topic_id` is URL-safe base64 without padding."""
     return f"{cluster_id}/{topic_id}"

@@ -25,7 +25,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.handlers.list_offsets import COUNT_FROM, LATEST
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE, is_copier_group
+from strandline_broker.cluster.mirroring import MIRROR_SOURCE, is_copier_group_of
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
@@ -130,7 +130,9 @@ class GroupLags:
                 for topic, offsets in slot.machine.committed_offsets(group).items():
                     view = self._broker.view.topic_by_name(topic)
                     # A copier's offsets stay at the promotion, so their lag would grow and fire an alert.
-                    if view is not None and not (is_copier_group(group) and view.config.get(MIRROR_SOURCE)):
+                    if view is not None and not (
+                        is_copier_group_of(group, topic) and view.config.get(MIRROR_SOURCE)
+                    ):
                         yield Progress(group, group_type, topic, offsets, {})
         yield from self._shares.by_topic()
 

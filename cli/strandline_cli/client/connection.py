@@ -477,6 +477,8 @@ def is_error(future: Future[Any], *codes: int) -> bool:
 def explain(error: KafkaError) -> str:
     """Return the text of a Kafka error, with the next step if there is one."""
     text = re.sub(r"^(FindCoordinator response error: )?(Broker: |Local: )?", "", error.str()).rstrip(".")
+    if text.endswith(": "):  # The broker sent an empty message.
+        text += error.name()
     step = _NEXT_STEPS.get(error.name()) or denials.advice(error.name(), text)
     return f"{text}; {step}" if step else text
 

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from strandline_broker.cluster.mirroring import is_copier_group_of
+from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.python_client import PythonAdmin, error_of
 from strandline_cli.client.connection import TIMEOUT_S, Target, explain, result_of
 from strandline_cli.client.counting import lags
@@ -194,7 +196,7 @@ def topic_lags(
     """Return each group's lag in `topics`, or in all its topics.
 
     A topic's lag is the sum of the lags that `partition_lags` reports, or None if any of them is unknown. A group is
-    omitted if its offsets cannot be read.
+    omitted if its offsets cannot be read. A topic is omitted if the group's offsets in it are a copier's.
     """
     by_group = {
         name: {
@@ -204,6 +206,7 @@ def topic_lags(
         }
         for name, committed in committed_offsets(admin, groups, skip_failed=True).items()
     }
+    by_group = _without_copiers(admin, groups, by_group)
     positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = end_offsets(admin, {partition for partition, _ in positions})
     lag_by_position = lags(target, admin, positions, ends)
@@ -235,7 +238,8 @@ def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[Par
     readers = group.members_by_partition()
     positions = _read_positions(group, committed)
     ends = end_offsets(admin, positions)
-    lag_by_position = lags(target, admin, positions.items(), ends)
+    consumed = _without_copiers(admin, {group.name: group}, {group.name: positions})[group.name]
+    lag_by_position = lags(target, admin, consumed.items(), ends)
     return [
         PartitionLag(
             *partition,
@@ -255,6 +259,26 @@ def _read_positions(group: Group, committed: Offsets) -> Offsets:
     first record would have no lag.
     """
     return {partition: 0 for member in group.members for partition in member.partitions} | committed
+
+
+def _without_copiers(
+    admin: AdminClient, groups: Mapping[str, Group], by_group: Mapping[str, Offsets]
+) -> dict[str, Offsets]:
+    """Remove the offsets that a copier has stored. They stay at the promotion, so their lag would grow forever."""
+    candidates = {
+        (name, topic)
+        for name, offsets in by_group.items()
+        for topic, _ in offsets
+        if is_copier_group_of(name, topic) and not groups[name].members
+    }
+    mirrored = admin_topics.mirrored_topics(admin, {topic for _, topic in candidates})
+    stored = {(name, topic) for name, topic in candidates if topic in mirrored}
+    return {
+        name: {
+            partition: offset for partition, offset in offsets.items() if (name, partition[0]) not in stored
+        }
+        for name, offsets in by_group.items()
+    }
 
 
 def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:

@@ -9,6 +9,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+import click
+
+from strandline_broker.cluster.mirroring import MIRROR_SOURCE
 from strandline_cli.client.admin.python_client import PythonAdmin
 from strandline_cli.client.connection import (
     TIMEOUT_S,
@@ -213,3 +216,18 @@ def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
     entries = result_of(admin.describe_configs([resource], request_timeout=TIMEOUT_S)[resource])
     return [Setting(name, entry.value, bool(entry.is_default)) for name, entry in sorted(entries.items())]
+
+
+def mirrored_topics(admin: AdminClient, names: Collection[str]) -> set[str]:
+    """Return the topics that are known to have `mirror.source`. That needs the permission DescribeConfigs."""
+    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
+
+    found = set()
+    with contextlib.suppress(click.ClickException):
+        permitted = permitted_topics(admin, names, "DESCRIBE_CONFIGS")
+        resources = [ConfigResource(ConfigResource.Type.TOPIC, name) for name in permitted]
+        futures = admin.describe_configs(resources, request_timeout=TIMEOUT_S) if resources else {}
+        for resource, future in futures.items():
+            if (entry := result_of(future).get(MIRROR_SOURCE)) is not None and entry.value:
+                found.add(resource.name)
+    return found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import shlex
+from concurrent.futures import Future
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,7 +16,7 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 from tests.harness.commands import invoke
 
-from strandline_cli.client.admin import groups, python_client
+from strandline_cli.client.admin import groups, python_client, topics
 from strandline_cli.client.admin.acls import Acl
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.connection import Target, explain
@@ -288,6 +289,39 @@ def test_a_sum_of_lags_is_unknown_if_a_partition_is_offline(monkeypatch: pytest.
         "g": {"offline": None, "partly": None, "online": 2}
     }
     assert (groups.total_lag([0, None]), groups.total_lag([0, 2])) == (None, 2)
+
+
+@pytest.mark.parametrize(
+    ("name", "topic", "has_member", "lag"),
+    [
+        ("cut-over", "mirrored", False, None),
+        ("cut-over.state", "mirrored", False, None),
+        ("mirrored.mirror", "mirrored", False, None),
+        ("cut-over", "mirrored", True, 4),
+        ("wiki.mirror", "mirrored", False, 4),
+        ("plain.mirror", "plain", False, 4),
+        ("cut-over", "denied", False, 4),
+    ],
+)
+def test_the_offsets_of_a_copier_have_no_lag(monkeypatch, name, topic, has_member, lag) -> None:
+    source = SimpleNamespace(value="" if topic == "plain" else "cluster/topic")
+    future = Future()
+    future.set_result({"mirror.source": source})
+    admin = SimpleNamespace(describe_configs=lambda resources, **_: dict.fromkeys(resources, future))
+    monkeypatch.setattr(topics, "permitted_topics", lambda _, names, __: set(names) - {"denied"})
+    monkeypatch.setattr(groups, "committed_offsets", lambda *_, **__: {name: {(topic, 0): 1}})
+    monkeypatch.setattr(groups, "end_offsets", lambda *_: {(topic, 0): 5})
+    monkeypatch.setattr(groups, "lags", lambda _, __, positions, ___: dict.fromkeys(positions, 4))
+    group = groups.Group(
+        name, "classic", "empty", 0, "", [groups.Member("m", "c", "h", None, [])] * has_member
+    )
+    assert groups.topic_lags(None, admin, {name: group}) == {name: {topic: lag} if lag else {}}
+    assert groups.partition_lags(None, admin, group) == [groups.PartitionLag(topic, 0, 1, 5, lag, [])]
+
+
+def test_an_error_without_a_message_is_named() -> None:
+    error = KafkaError(KafkaError.NOT_COORDINATOR, "ConsumerGroupDescribe: ")
+    assert explain(error).startswith("ConsumerGroupDescribe: NOT_COORDINATOR")
 
 
 def test_a_denial_does_not_name_the_request() -> None:
