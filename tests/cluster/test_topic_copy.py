@@ -167,13 +167,14 @@ def test_a_copy_equals_the_recorded_history_across_both_tiers(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(("after_ms", "count"), [(15, 1), (20, 1), (21, 3), (DAY_MS, 4), (None, 4)])
-def test_the_cut_is_the_first_record_at_or_after_the_time(tmp_path, after_ms, count):
+def test_the_cut_is_the_first_record_at_or_after_the_time(tmp_path, capsys, after_ms, count):
     async def scenario():
         async with one_broker(tmp_path) as place:
             base_ms = place.now_ms() - 1000
             await place.write(*((base_ms + delta, None, b"%d" % delta) for delta in (10, 20, 5, 30)))
             await place.copy(after_ms and base_ms + after_ms)
             assert await place.values() == list(enumerate([b"10", b"20", b"5", b"30"][:count]))
+            assert ("not copied: orders-0 at offset 2" in capsys.readouterr().err) == (count == 1)
 
     run(scenario())
 
@@ -231,6 +232,25 @@ def test_earlier_compaction_is_harmless_within_the_compaction_lag(tmp_path):
             place.name = "too-late"
             with pytest.raises(click.ClickException, match="compaction has removed"):
                 await place.copy(cut_ms)
+
+    run(scenario())
+
+
+def test_compaction_before_a_change_of_the_settings_is_reported(tmp_path, capsys):
+    async def scenario():
+        async with one_broker(tmp_path, COMPACTED) as place:
+            cut_ms = place.now_ms()
+            await place.write((cut_ms - 1, b"a", b"kept"), (cut_ms - 1, b"b", b"old"), (cut_ms, b"b", b"new"))
+            await place.compacted(1)
+            for name, change in (
+                ("protected", {"min.compaction.lag.ms": str(DAY_MS)}),
+                ("uncompacted", {"min.compaction.lag.ms": "0", "cleanup.policy": "delete"}),
+            ):
+                await calls.alter_settings(place.admin, "orders", change)
+                await asyncio.sleep(1)
+                place.name = name
+                await place.copy(cut_ms)
+                assert "compaction has removed records of orders-0 at offset 1; if" in capsys.readouterr().err
 
     run(scenario())
 

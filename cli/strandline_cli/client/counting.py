@@ -22,6 +22,7 @@ from strandline_cli.client.connection import (
     permitted_topics,
 )
 from strandline_cli.client.positions import (
+    LOOKAHEAD_OFFSETS,
     Kind,
     Partition,
     Position,
@@ -32,7 +33,7 @@ from strandline_cli.client.positions import (
 )
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer
+    from confluent_kafka import Consumer, Message
     from confluent_kafka.admin import AdminClient
 
 # Limits on how much one command reads to compute lag. Offsets that were not read count as records.
@@ -54,10 +55,10 @@ _SETTINGS: Final = {
 def _scan(
     consumer: Consumer,
     ranges: Mapping[Partition, range],
-    visit: Callable[[Partition, int, int], bool],
+    visit: Callable[[Partition, int, Message], bool],
     timeout_s: float,
 ) -> Iterator[Partition]:
-    """Call `visit` with partition, offset and size of each record in `ranges`, until it returns False for a partition.
+    """Call `visit` with partition, offset and message of each record in `ranges`, until it returns False for a partition.
 
     Yields each partition whose range was read completely. Raises ClickException.
     """
@@ -80,7 +81,7 @@ def _scan(
         if (error is not None and not is_end(partition, error)) or partition not in pending:
             continue
         deadline, stop = time.monotonic() + timeout_s, ranges[partition].stop
-        wants_more = error is not None or offset >= stop or visit(partition, offset, len(message))
+        wants_more = error is not None or offset >= stop or visit(partition, offset, message)
         is_complete = error is not None or offset + 1 >= stop
         if is_complete or not wants_more:
             pending.remove(partition)
@@ -115,7 +116,7 @@ def locate(
     found: dict[Partition, deque[int]] = {}
     exhausted: dict[Partition, int] = {}
 
-    def visit(partition: Partition, offset: int, _size: int) -> bool:
+    def visit(partition: Partition, offset: int, _message: Message) -> bool:
         found[partition].append(offset)
         return True
 
@@ -137,6 +138,24 @@ def locate(
             f"there are fewer than {-position.number} records, so the first offset is used: {name_offsets(exhausted)}"
         )
     return offsets | starts
+
+
+def find_older(
+    target: Target, admin: AdminClient, starts: Mapping[Partition, int], time_ms: int
+) -> dict[Partition, int]:
+    """Return each partition's first record from before a time, within `LOOKAHEAD_OFFSETS`. Raises ClickException."""
+    ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
+    ranges = {part: range(starts[part], end)[:LOOKAHEAD_OFFSETS] for part, end in ends.items()}
+    found: dict[Partition, int] = {}
+
+    def visit(partition: Partition, offset: int, message: Message) -> bool:
+        if message.timestamp()[1] < time_ms:
+            found[partition] = offset
+        return partition not in found
+
+    with target.consumer(_SETTINGS) as consumer:
+        list(_scan(consumer, ranges, visit, RECORD_TIMEOUT_S))
+    return found
 
 
 def lags(
@@ -190,9 +209,9 @@ def _count_skipped(
     bytes_left = _LAG_BYTES
     found: dict[Partition, list[int]] = defaultdict(list)
 
-    def visit(partition: Partition, offset: int, size: int) -> bool:
+    def visit(partition: Partition, offset: int, message: Message) -> bool:
         nonlocal bytes_left
-        bytes_left -= size
+        bytes_left -= len(message)
         found[partition].append(offset)
         return len(found[partition]) < limit and bytes_left > 0
 

@@ -26,6 +26,9 @@ Partition = tuple[str, int]
 OffsetQuery = Literal["earliest", "latest"] | int
 """One end of a partition, or a timestamp in milliseconds."""
 
+LOOKAHEAD_OFFSETS: Final = 1_000
+"""Producers set timestamps, so older records may follow a partition's first record at an end time. Commands and searches
+look this far for them. Only reading the rest of the partition can tell whether it has more."""
 _RETRY_PAUSES_S: Final = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 2.0, 4.0)
 """The pause before each attempt to get an offset from a leader that is not ready."""
 _VIEW_TIMEOUT_S: Final = 10.0

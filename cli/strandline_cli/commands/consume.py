@@ -29,7 +29,7 @@ from strandline_cli.client.connection import (
     read_headers,
     topic_argument,
 )
-from strandline_cli.client.counting import locate
+from strandline_cli.client.counting import find_older, locate
 from strandline_cli.client.denials import needs
 from strandline_cli.client.positions import (
     Kind,
@@ -204,6 +204,8 @@ def consume(
                 click.echo("no record matches; keys and headers must match exactly", err=True)
             if printed != count and blocked:
                 click.echo(_open_transactions(blocked), err=True)
+            if printed != count and end is not None and end.kind is Kind.TIME:
+                _warn_about_older(target, admin, ends, end.number)
         except KeyboardInterrupt:
             if not follow:
                 raise
@@ -251,6 +253,20 @@ def _note_empty_range(admin: AdminClient, first: dict[Partition, int], ends: dic
         click.echo(f"no records at or after --from; the highest end offset is {highest}", err=True)
     elif ends and all(first[partition] >= offset for partition, offset in ends.items()):
         click.echo("no records between --from and --to; the position of --to is excluded", err=True)
+
+
+def _warn_about_older(target: Target, admin: AdminClient, ends: dict[Partition, int], end_ms: int) -> None:
+    """Report older records after the end. Printing them would repeat them in a run that starts at the same time."""
+    try:
+        older = find_older(target, admin, ends, end_ms)
+    except click.ClickException as error:
+        warn(f"older records may follow the position of --to: {error.message}")
+        return
+    if older:
+        warn(
+            f"timestamps are out of order, so some records from before --to are not printed: {name_offsets(older)}; "
+            "omit --to, and filter the output of --json"
+        )
 
 
 def _open_transactions(blocked: dict[Partition, int]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
 import time
 from collections.abc import Sequence
@@ -111,11 +110,8 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
         elif request.until_ms is not None:
             click.echo(f"copying the records before {format_time(plan.cut_ms)}", err=True)
         status = await copier.run(plan, show_progress)
-        with contextlib.suppress(
-            click.ClickException
-        ):  # The copy is complete, even if its source is gone by now.
-            for warning in await copier.retention_warnings():
-                warn(warning)
+        for warning in await copier.result_warnings(plan):
+            warn(warning)
     finally:
         copier.close()
     (topic,) = status.topics

@@ -30,7 +30,7 @@ from strandline_cli.client.connection import (
     permitted_topics,
     read_headers,
 )
-from strandline_cli.client.positions import Position, known_offsets, list_offsets
+from strandline_cli.client.positions import LOOKAHEAD_OFFSETS, Position, known_offsets, list_offsets
 from strandline_cli.console import filters, payloads
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, is_text, json_line
@@ -49,9 +49,6 @@ SEARCH_S: Final = 2.0
 MAX_CANDIDATES: Final = 5_000
 """Matches that a search holds in memory, across partitions, before it merges them into a page."""
 _MAX_WINDOW: Final = 50_000
-LOOKAHEAD_OFFSETS: Final = 1_000
-"""Producers set timestamps, so earlier records may follow a partition's first record at the end time. A search looks this
-far for them, and reports how many offsets follow. Only reading those can tell whether they have more."""
 _MAX_LINE_BYTES: Final = 8 << 10
 """A page of an export omits longer lines, and the browser requests each of them separately."""
 _MAX_OVERRUNS: Final = 2

@@ -6,20 +6,23 @@ This module decides what to copy and whether the result may become writable. The
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 
 from strandline_broker.cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
 from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.positions import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.mirror import calls, checkpoint, rules
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.cluster import Cluster
@@ -125,7 +128,60 @@ class TopicCopier:
             task.cancel()
             await asyncio.wait([task])
 
-    async def retention_warnings(self) -> list[str]:
+    async def result_warnings(self, plan: CopyPlan) -> list[str]:
+        """Describe what a complete copy may lack or lose."""
+        warnings = []
+        for check_result in (
+            self._retention_warnings,
+            lambda: self._order_warnings(plan),
+            lambda: self._compaction_warnings(plan),
+        ):
+            # The copy is complete, even if its source is gone or unreadable by now.
+            with contextlib.suppress(click.ClickException, DecodeError):
+                warnings += await check_result()
+        return warnings
+
+    async def _order_warnings(self, plan: CopyPlan) -> list[str]:
+        """Report older records shortly after the cut. The copy keeps all offsets, so it cannot include them."""
+        source, until_ms = self._request.source, self._request.until_ms
+        if until_ms is None or plan.cut_ms is None:
+            return []
+        ends, older = await self._retrying(lambda: self._list_offsets(calls.LATEST)), {}
+        for index, cut in plan.ends.items():
+            offsets = range(cut, ends[index].offset)[:LOOKAHEAD_OFFSETS]
+            if (offset := await self._find_older(index, offsets, plan.cut_ms)) is not None:
+                older[source, index] = offset
+        warning = (
+            f"timestamps are out of order, so some records from before --until are not copied: {name_offsets(older)}; "
+            "a later time includes them"
+        )
+        return [warning] if older else []
+
+    async def _find_older(self, index: int, offsets: range, time_ms: int) -> int | None:
+        """Return the first of these offsets whose record is from before a time, or None."""
+        position = offsets.start
+        while position < offsets.stop:
+            for data in await self._retrying(partial(self._fetch, index, position)):
+                header = batch.read_header(data)
+                for record in () if header.is_control else batch.iter_records(data):
+                    if record.offset in offsets and record.timestamp < time_ms:
+                        return record.offset
+                if (position := max(position, header.next_offset)) >= offsets.stop:
+                    break
+        return None
+
+    async def _compaction_warnings(self, plan: CopyPlan) -> list[str]:
+        """Report a gap that the source's settings excuse. They may have been changed after the cleaner ran."""
+        if self._request.allow_incomplete or (gap := await self._find_gap(plan, is_excused=True)) is None:
+            return []
+        return [
+            (
+                f"compaction has removed {gap}; if cleanup.policy or min.compaction.lag.ms has changed since the time of "
+                "the copy, keys may be missing or have an older value"
+            )
+        ]
+
+    async def _retention_warnings(self) -> list[str]:
         """Describe each unlimited retention setting of the source that a tenant's limit has replaced in the copy."""
         name = self._request.name
         theirs = await self._retrying(lambda: self._settings(self._request.source))
@@ -280,14 +336,15 @@ class TopicCopier:
                 "older value; pass --allow-incomplete to copy what remains"
             )
 
-    async def _find_gap(self, plan: CopyPlan) -> str | None:
+    async def _find_gap(self, plan: CopyPlan, *, is_excused: bool = False) -> str | None:
+        """Describe a gap below the cut. `is_excused` selects the gaps that are harmless under the current settings."""
         source = self._request.source
         settings = await self._retrying(lambda: self._settings(source))
-        if "compact" not in settings["cleanup.policy"].value:
-            return None
+        is_compacted = "compact" in settings["cleanup.policy"].value
         # The cleaner does not read records that are younger than this lag, so none after the cut has replaced another.
         lag_ms = int(settings["min.compaction.lag.ms"].value)
-        if plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms:
+        is_protected = plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms
+        if is_excused != (is_protected or not is_compacted):
             return None
         ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
         # The cleaner can move the log start of a topic without retention, which also leaves offsets missing.
@@ -297,7 +354,9 @@ class TopicCopier:
             # Without a later record, compaction has left the last value of every key.
             if ends[index].offset > cut:
                 start = starts[index].offset
-                if (offset := await self._scan(index, start, cut)) is not None or (
+                # A topic without compaction may be huge. Earlier compaction is most likely in its oldest records.
+                stop = cut if is_compacted else min(cut, start + LOOKAHEAD_OFFSETS)
+                if (offset := await self._scan(index, start, stop)) is not None or (
                     start and not has_retention
                 ):
                     return f"records of {source}-{index}" + (
@@ -307,25 +366,8 @@ class TopicCopier:
 
     async def _scan(self, index: int, position: int, cut: int) -> int | None:
         """Return the first offset from `position` to `cut` that has no record, or None."""
-        cluster, key = self._cluster, (self._request.source, index)
-
-        async def fetch() -> list[bytes]:
-            leader = cluster.leader(key)
-            at = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
-            row = (await calls.fetch(cluster, leader.broker, [at], FETCH_BYTES, _FETCH_WAIT_MS)).get(key)
-            if row is not None:
-                check(cluster.side, row)
-            records = (row and row.records) or b""
-            if not (
-                found := [records[start : start + head.size] for start, head in batch.iter_batches(records)]
-            ):
-                raise RequestError(
-                    cluster.side, f"{key[0]}-{index}: the leader returns no records at offset {position}"
-                )
-            return found
-
         while position < cut:
-            for data in await self._retrying(fetch):
+            for data in await self._retrying(partial(self._fetch, index, position)):
                 header = batch.read_header(data)
                 if header.record_count > header.last_offset_delta and header.base_offset <= position:
                     position = max(position, header.next_offset)
@@ -335,6 +377,21 @@ class TopicCopier:
                 if position < min(cut, header.next_offset):
                     return position
         return None
+
+    async def _fetch(self, index: int, position: int) -> list[bytes]:
+        """Return at least one batch of a source partition. Raises RequestError."""
+        cluster, key = self._cluster, (self._request.source, index)
+        leader = cluster.leader(key)
+        at = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
+        row = (await calls.fetch(cluster, leader.broker, [at], FETCH_BYTES, _FETCH_WAIT_MS)).get(key)
+        if row is not None:
+            check(cluster.side, row)
+        records = (row and row.records) or b""
+        if not (found := [records[start : start + head.size] for start, head in batch.iter_batches(records)]):
+            raise RequestError(
+                cluster.side, f"{key[0]}-{index}: the leader returns no records at offset {position}"
+            )
+        return found
 
     async def _settings(self, name: str) -> dict[str, rules.Setting]:
         found = (await calls.describe_settings(self._cluster, [name]))[name]

@@ -11,6 +11,7 @@ import re
 import signal
 import socket
 import subprocess
+import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -133,6 +134,17 @@ def test_records_are_found_by_key_header_and_place(shell: Shell) -> None:
     assert shell.out("consume", "mixed", "--header", "unit=km") == ""
     assert "no record matches" in shell.run("consume", "mixed", "--key", "A").stderr
     assert shell.out("consume", "mixed", "--from", "1", "--to", "3", "--show", "offset") == "1\t2\n2\t3\n"
+
+
+def test_older_records_after_an_end_time_are_reported(shell: Shell) -> None:
+    base_ms = time.time_ns() // 1_000_000 - 1000
+    lines = (json.dumps({"value": str(delta), "timestamp": base_ms + delta}) for delta in (10, 30, 20, 40))
+    shell.out("produce", "unordered", "--json", "--partition", "0", text="\n".join(lines).encode())
+    result = shell.run("consume", "unordered", "--to", f"@{base_ms + 25}")
+    assert result.stdout == "10\n"
+    assert "not printed: unordered-0 at offset 2" in result.stderr
+    result = shell.run("consume", "unordered", "--to", f"@{base_ms + 20}")
+    assert (result.stdout, "not printed" in result.stderr) == ("10\n", False)
 
 
 def test_a_group_is_moved_after_a_question_on_a_terminal(shell: Shell) -> None:
