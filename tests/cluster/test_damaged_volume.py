@@ -10,11 +10,12 @@ from uuid import UUID
 
 import pytest
 from tests.harness.damage import damage_reports, files, flip_in, losses, repairs, segment_with
+from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.log.support import make_batch
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row
-from tests.harness.tiered_trio import read_all, texts, tier, write
+from tests.harness.tiered_trio import Away, read_all, texts, tier, write
 from tests.harness.trio import TOPIC, states, trio
 
 from strandline_broker.errors import ErrorCode
@@ -25,6 +26,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch
 
 CONFIG = {"internal.segment.bytes": "4000", "index.interval.bytes": "500", "retention.ms": "-1"}
+THREE_PER_SEGMENT = {"internal.segment.bytes": "1200", "retention.ms": "-1"}
 RECORDS = 30
 
 
@@ -347,6 +349,73 @@ def test_removing_the_oldest_segment_file_loses_no_other_segment(tmp_path, repli
             await three.in_sync(replicas)
             await until(lambda: three.partition(broker_ids[0]).high_watermark == RECORDS)
             assert await read_all(three, three.brokers[broker_ids[0]], start) == texts(start, RECORDS)
+
+    run(scenario())
+
+
+async def write_keyed(three, count):
+    """Write records with distinct keys, and seal their last segment."""
+    async with three.client(three.leader()) as client:
+        for number, text in enumerate(texts(0, count)):
+            data = build_batch([Record(-1, 1_700_000_000_000, b"%d" % number, text, ())])
+            await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: data}))
+    log = three.leader().replicas.find(TOPIC, 0).log
+    log.roll(log.now_ms)
+    log.sync_soon()
+
+
+async def restart_without(three, base_offset, *, crashes=False):
+    """Restart the leader without one of its segment files, and scrub its volume."""
+    broker_id = three.leader().config.broker_id
+    await asyncio.sleep(6 if crashes else 1)  # the recovery point, or the uploads
+    await (three.crash(broker_id) if crashes else three.stop(broker_id))
+    three.made.disk(broker_id).remove(f"{TOPIC}-0/{base_offset:020d}.log")
+    broker = await three.start(broker_id)
+    await until(lambda: three.partition(broker_id) is not None)
+    await broker.scrub.scrub()
+    return broker
+
+
+@pytest.mark.parametrize(
+    ("policy", "replicas", "crashes"), [("compact", 2, False), ("compact", 1, False), ("delete", 2, True)]
+)
+def test_a_missing_segment_file_is_never_taken_for_a_gap(tmp_path, policy, replicas, crashes):
+    async def scenario():
+        async with trio(tmp_path, replica_fetch_wait_max_ms="2000") as three:
+            config = {**THREE_PER_SEGMENT, "cleanup.policy": policy}
+            await three.made.create_topic(TOPIC, replicas=replicas, config=config)
+            await three.in_sync(replicas)
+            await write_keyed(three, 6)
+            broker = await restart_without(three, 3, crashes=crashes)
+            if replicas == 1:
+                await until(lambda: losses(three))
+                assert losses(three) == ["records 3 to 5"]
+                async with three.client(broker) as client:
+                    assert row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 3}))).error_code
+                return
+            await until(lambda: repairs(broker))
+            await until(lambda: three.partition(broker.config.broker_id).high_watermark == 6)
+            assert await read_all(three, broker) == texts(0, 6)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("replicas", "base_offset"), [(2, 0), (1, 0), (1, 3)])
+def test_a_missing_segment_file_of_a_tiered_log_is_replaced_by_another_copy(tmp_path, replicas, base_offset):
+    async def scenario():
+        store = FaultyStore(MemoryStore())
+        async with trio(tmp_path, bucket=store, replica_fetch_wait_max_ms="2000") as three:
+            await three.made.create_topic(TOPIC, replicas=replicas, config=THREE_PER_SEGMENT)
+            await three.in_sync(replicas)
+            # Either the follower or the bucket has the only other copy.
+            store.plan = Away() if replicas > 1 else None
+            await write_keyed(three, 6)
+            broker = await restart_without(three, base_offset)
+            await until(lambda: repairs(broker) and not damage_reports(broker))
+            store.plan = None
+            await until(lambda: tier(three, broker.config.broker_id).tiered_through >= 3)
+            assert await read_all(three, three.leader()) == texts(0, 6)
+            assert not losses(three)
 
     run(scenario())
 

@@ -393,6 +393,15 @@ class Log:
             else max(self.compaction.offsets.compacted_below, self._wanted_start)
         )
 
+    def may_end_early(self, segment: Segment) -> bool:
+        """Return whether the batches of a sealed segment may end below the next segment without a loss.
+
+        Compaction keeps the last batch of a segment, and a new segment begins at the log end unless its relative offsets
+        would overflow. Any other gap between two segments means that a file is missing or has lost its end.
+        """
+        is_overflow = segment.next_offset >= segment.max_next_offset
+        return segment.next_offset <= (self.gaps_below if is_overflow else self._wanted_start)
+
     @property
     def damage(self) -> list[tuple[Segment, DamagedRange]]:
         """The known damaged ranges that end above the log start."""
@@ -1005,9 +1014,8 @@ class Log:
         index = bisect_right(self._bases, offset) - 1
         segment = self.segments[index]
         position = segment.position_of(offset)
-        # Compaction may have emptied the end of a segment.
         while position >= segment.size and segment is not self.active:
-            if self.gaps_below < segment.next_offset:
+            if not self.may_end_early(segment):
                 raise CorruptBatch(segment.path, position, f"the file ends before offset {offset}")
             index += 1
             segment = self.segments[index]

@@ -28,7 +28,7 @@ import logging
 import threading
 from bisect import bisect_right
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import TYPE_CHECKING
 
 from strandline_broker.log.checkpoints import (
@@ -45,7 +45,6 @@ from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.log.files import ClosedFile
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
-    COMPACTION_HISTORY,
     DELETED_SUFFIX,
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
@@ -181,7 +180,7 @@ class _Loader:
         self.start_offset = start_offset = max(start_offset, tier.log_start if tier is not None else 0)
         self._list_files(start_offset)
         is_new = is_new or not self.segments
-        lacks_start = self._lacks_start(tier, is_recorded=recorded_start is not None)
+        lacks_start = self._lacks_start(is_recorded=recorded_start is not None)
         if lacks_start and self.report.recovery_point <= start_offset:
             # The segment with the log start is missing, so neither it nor any later segment was ever synced.
             self.report.reason = f"no segment contains the log start offset {start_offset}"
@@ -249,18 +248,13 @@ class _Loader:
             segment.update_roll_limits()
             self.segments.append(segment)
 
-    def _lacks_start(self, tier: LogTier | None, *, is_recorded: bool) -> bool:
-        """Return whether the log start is known and lies below the first segment.
-
-        A start that has never moved has no file. The bucket then serves the missing offsets of a tiered log, but a
-        compacted log must be complete on the volume.
-        """
+    def _lacks_start(self, *, is_recorded: bool) -> bool:
+        """Return whether the log start is known and lies below the first segment. A start of 0 has no file."""
         if not self.segments or self.segments[0].base_offset <= self.start_offset:
             return False
         return is_recorded or (
             self.start_offset == 0 < self.report.recovery_point
             and not self.disk.exists(f"{self.directory}/{LOG_START_CHECKPOINT}")
-            and (tier is None or self.disk.exists(f"{self.directory}/{COMPACTION_HISTORY}"))
         )
 
     def _replace_missing_start(self, start_offset: int) -> None:
@@ -440,7 +434,10 @@ class _Loader:
             index += 1
             if not intact:
                 self._remove_segments(index)
-        for segment in self.segments[first:-1]:
+        for segment, following in pairwise(self.segments[first:]):
+            segment.next_offset = (
+                following.base_offset
+            )  # so that a verification finds the records of a missing file
             self.dirty.extend(ClosedFile(self.disk, file.path) for file in segment.seal())
         self.dirty.append(ClosedFile(self.disk, self.segments[-1].path))
 

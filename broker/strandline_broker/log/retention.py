@@ -321,6 +321,24 @@ def _is_released(log: Log, index: int, end: int) -> bool:
     return index + 1 < len(log.segments) and log.segments[index + 1].base_offset <= end
 
 
+def offload_through(log: Log, segment: Segment, high_watermark: int) -> bool:
+    """Start deleting the local segments up to and including `segment`, once their objects have passed the last check.
+
+    Returns whether the deletion has started. Raises KafkaError(KAFKA_STORAGE_ERROR).
+    """
+    if log.tier is None or log.failed or log.staged or log.cleaning or log.is_moving_start:
+        return False
+    count = log.segment_of(segment.base_offset) + 1
+    if (
+        not _is_released(log, count - 1, min(log.tier.deletable_end, high_watermark))
+        or _checked_segments(log, count) < count
+        or _without_splitting_removals(log, count) < count
+    ):
+        return False
+    _remove_first(log, count)
+    return True
+
+
 def delete_oldest(log: Log, count: int) -> int:
     """Start deleting the first segments that `plan_room` chose; return their size. Raises KafkaError."""
     freed = _remove_first(log, count)

@@ -160,7 +160,8 @@ class SegmentCheck:
         self._is_sealed = segment is not log.active
         self._interval_bytes = log.config.index_interval_bytes
         self._seen = seen
-        gaps_below = self._gaps_below = log.gaps_below
+        self._may_end_early = log.may_end_early(segment)
+        gaps_below = log.gaps_below
         expected = Expected(
             segment.next_offset, lambda _, header: header.base_offset <= gaps_below, _epoch_finder(log)
         )
@@ -216,7 +217,7 @@ class SegmentCheck:
 
     def finish(self) -> None:
         """Check what only the end of the segment shows."""
-        if self._is_sealed and self._next_offset < self._end_offset > self._gaps_below:
+        if self._is_sealed and self._next_offset < self._end_offset and not self._may_end_early:
             missing = DamagedRange(
                 self.size, self.size, self._next_offset, self._end_offset, "the file ends early"
             )

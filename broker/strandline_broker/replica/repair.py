@@ -11,6 +11,7 @@ The first of these steps that applies is taken:
 | another replica or the bucket has the same batches | they are fetched, verified and written over the damaged bytes |
 | the leader's batch was never committed | the leader steps down and truncates its log |
 | the good copy has another size | the replica leaves the ISR and copies the log again |
+| the same, but there is no other replica | the records up to the end of the segment are left to the bucket |
 
 The first two never shorten a log, so replicas that are damaged in different places repair each other.
 """
@@ -32,6 +33,7 @@ from strandline_broker.cluster.transitions import depose, renew_epoch, with_isr
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.retention import offload_through
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.verify import verify_range, verify_segment
 from strandline_broker.problems import Kind, Tier
@@ -224,7 +226,10 @@ class Repairs(DamageWatcher):
                 await self._patch(log, segment, damaged, batches, found.sources)
                 return
             if first == len(sources):
-                await self._copy_again(partition, damaged, sources)
+                if any(source.broker_id >= 0 for source in sources):
+                    await self._copy_again(partition, damaged, sources)
+                else:
+                    await self._leave_to_bucket(partition, segment, damaged)
                 return
             found = await read_replacement(wanted, sources[first:] + sources[:first])
         if _is_current(log, segment, damaged) and _is_uncommitted(partition, damaged):
@@ -262,6 +267,14 @@ class Repairs(DamageWatcher):
         )
         self._replicas.step_down_and_truncate(partition, damaged.first_offset)
         self.repaired(partition.log, f"uncommitted {damaged.records} by a truncation")
+
+    async def _leave_to_bucket(self, partition: Partition, segment: Segment, damaged: DamagedRange) -> None:
+        """Offload a damaged segment early, as local retention would. Raises KafkaError."""
+        log = partition.log
+        if _is_current(log, segment, damaged) and offload_through(log, segment, partition.high_watermark):
+            await log.wait_for_changes()
+            if log.start_offset >= damaged.end_offset:
+                self.repaired(log, f"{damaged.records} by leaving them to the bucket")
 
     async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
         """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""

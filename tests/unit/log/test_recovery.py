@@ -452,11 +452,8 @@ def test_reopening_does_not_hide_a_failure_that_happens_meanwhile(
 
 
 @pytest.mark.parametrize("clean", [False, True])
-@pytest.mark.parametrize(
-    ("is_tiered", "is_compacted", "is_damage"),
-    [(False, False, True), (True, True, True), (True, False, False)],
-)
-def test_a_missing_first_segment_of_a_log_that_starts_at_zero(clean, is_tiered, is_compacted, is_damage):
+@pytest.mark.parametrize("is_tiered", [False, True])
+def test_a_missing_first_segment_of_a_log_that_starts_at_zero(clean, is_tiered):
     disk = SimDisk()
     log = Log.open(disk, "topic-0", SMALL, now_ms=NOW_MS, clean=False)
     for _ in range(20):
@@ -464,11 +461,9 @@ def test_a_missing_first_segment_of_a_log_that_starts_at_zero(clean, is_tiered, 
     second = log.segments[1].base_offset
     if is_tiered:
         log.start_tiering()
-    if is_compacted:
-        log.compaction.reset(second)
     log.close()
     disk.remove(f"{FIRST}.log")
     log = Log.open(disk, "topic-0", LogConfig(), now_ms=NOW_MS, clean=clean, recovery_point=20)
     damage = [(damaged.first_offset, damaged.end_offset) for _, damaged in log.damage]
-    assert (log.start_offset, damage) == ((0, [(0, second)]) if is_damage else (second, []))
+    assert (log.start_offset, damage) == (0, [(0, second)])
     assert log.end_offset == 20
