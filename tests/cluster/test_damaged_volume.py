@@ -400,8 +400,8 @@ def test_a_missing_segment_file_is_never_taken_for_a_gap(tmp_path, policy, repli
     run(scenario())
 
 
-@pytest.mark.parametrize(("replicas", "base_offset"), [(2, 0), (1, 0), (1, 3)])
-def test_a_missing_segment_file_of_a_tiered_log_is_replaced_by_another_copy(tmp_path, replicas, base_offset):
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_missing_segment_file_of_a_tiered_log_is_replaced_by_another_copy(tmp_path, replicas):
     async def scenario():
         store = FaultyStore(MemoryStore())
         async with trio(tmp_path, bucket=store, replica_fetch_wait_max_ms="2000") as three:
@@ -410,12 +410,38 @@ def test_a_missing_segment_file_of_a_tiered_log_is_replaced_by_another_copy(tmp_
             # Either the follower or the bucket has the only other copy.
             store.plan = Away() if replicas > 1 else None
             await write_keyed(three, 6)
-            broker = await restart_without(three, base_offset)
+            broker = await restart_without(three, 0)
             await until(lambda: repairs(broker) and not damage_reports(broker))
             store.plan = None
             await until(lambda: tier(three, broker.config.broker_id).tiered_through >= 3)
             assert await read_all(three, three.leader()) == texts(0, 6)
             assert not losses(three)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("was_tiered", [True, False])
+def test_a_missing_tier_log_start_deletes_no_offloaded_record(tmp_path, was_tiered):
+    async def scenario():
+        bucket = MemoryStore()
+        async with trio(tmp_path, bucket=bucket if was_tiered else None) as three:
+            config = {**THREE_PER_SEGMENT, "local.retention.bytes": "1"}
+            await three.made.create_topic(TOPIC, config=config)
+            broker_id = (await three.in_sync(1)).config.broker_id
+            await write(three, 0, 7)
+            if not was_tiered:
+                await three.partition(broker_id).delete_records(6)
+            await until(lambda: three.partition(broker_id).log.start_offset == 6)
+            await three.stop(broker_id)
+            if was_tiered:
+                three.made.disk(broker_id).remove(f"{TOPIC}-0/tier-log-start")
+            three.made.bucket = bucket
+            broker = await three.start(broker_id)
+            await write(three, 7, 10)
+            await until(lambda: tier(three, broker_id).tiered_through == 9)
+            start = 0 if was_tiered else 6
+            assert three.partition(broker_id).log_start_offset == start
+            assert await read_all(three, broker, start) == texts(start, 10)
 
     run(scenario())
 

@@ -48,6 +48,7 @@ from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
     LOG_SUFFIX,
+    TIER_LOG_START,
     split_name,
 )
 from strandline_broker.log.producers import (
@@ -1309,6 +1310,22 @@ class Log:
         if offset > tier.wanted_start:
             tier.wanted_start = offset
             self._store_start(partial(tier.store, offset), self._adopt_tier_start)
+
+    def restore_tier(self) -> None:
+        """On a log that was just opened and should be tiered, replace a missing `tier-log-start`. Raises KafkaError.
+
+        `start_tiering` would take the local start for the log start, and so delete all offloaded records. Only a tiered log
+        keeps the leader epochs of records that have left its volume, so these epochs show where the log starts.
+        """
+        entries = self.recovery.earlier_epochs
+        if self.tier is not None or not entries or entries[-1][0] != self.epochs.latest_epoch:
+            return
+        log_start = entries[0][1]
+        logger.error("%s: %s is missing; using offset %d", self.directory, TIER_LOG_START, log_start)
+        for epoch, start_offset in entries:
+            self.epochs.assign(epoch, start_offset)
+        self.tier = LogTier(self.disk, self.directory, log_start, is_stored=False)
+        self._store_start(partial(self.tier.store, log_start))
 
     def start_tiering(self) -> LogTier:
         """Mark the log as tiered, unless it already is. The mark is durable before any deletion. Raises KafkaError."""

@@ -90,6 +90,8 @@ class RecoveryReport:
     truncated_bytes: int = 0
     removed_segments: int = 0
     reason: str = ""
+    earlier_epochs: tuple[tuple[int, int], ...] = ()
+    """All stored leader epochs, if they begin below both the log start and the first segment. See `Log.restore_tier`."""
 
     @property
     def lost_synced(self) -> bool:
@@ -559,6 +561,10 @@ class _Loader:
             for epoch, offset in changes[:1]:
                 epochs.assign(epoch, offset)
             _add_epochs(epochs, changes)
+        first_offset = min(start_offset, self.segments[0].base_offset)
+        self.report.earlier_epochs = (
+            tuple(epochs.entries) if 0 <= epochs.entry_of(0)[1] < first_offset else ()
+        )
         epochs.truncate_from_start(start_offset)
         return epochs
 
