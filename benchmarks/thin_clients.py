@@ -45,7 +45,10 @@ def send_at_random(
 
 
 def latency(cluster: Cluster, topic: str, shape: Shape, records: int, per_s: int) -> Values:
-    """Send one record per request to an empty topic, and return the end-to-end latency. Raises LoadError."""
+    """Send one record per request to an empty topic, and return the end-to-end latency. Raises LoadError.
+
+    The first second is not counted, because the brokers accept the connections and create the segments then.
+    """
     leaders = {partition.number: partition.leader for partition in topic_of(cluster, topic)}
     due_times: dict[int, list[float]] = {partition: [] for partition in leaders}
     latencies_ms: list[float] = []
@@ -72,8 +75,10 @@ def latency(cluster: Cluster, topic: str, shape: Shape, records: int, per_s: int
             due_times[partition].append(due)
             rng.choice(producers)[leaders[partition]].send(partition, batch)
 
-        send_at_random(send, readers, records, per_s, lambda: len(latencies_ms) == records * shape.groups)
-    return {f"p{percent}_ms": percentile(latencies_ms, percent) for percent in (50, 99)}
+        total = per_s + records
+        send_at_random(send, readers, total, per_s, lambda: len(latencies_ms) == total * shape.groups)
+    counted_ms = latencies_ms[per_s * shape.groups :]
+    return {f"p{percent}_ms": percentile(counted_ms, percent) for percent in (50, 99)}
 
 
 class _Producer:

@@ -120,6 +120,7 @@ public class Services {
     private List<Long> send(int records, int perSecond, String lingerMs) throws InterruptedException {
         List<KafkaProducer<byte[], byte[]>> producers = producersByLinger.computeIfAbsent(lingerMs, this::newProducers);
         deliveries = new Deliveries(new CountDownLatch(records * groups), new ArrayList<>());
+        System.gc(); // empties the young generation, so that no collection pauses the clients during a short load
         long due = System.nanoTime();
         for (int sent = 0; sent < records; sent++) {
             byte[] key = Integer.toString(random.nextInt(1_000_000)).getBytes();
