@@ -10,7 +10,8 @@ and at most pays for a copy of its group. Only one snapshot is in progress at a 
 largest partition of `__consumer_offsets`.
 
 The first snapshot of an epoch is always written unless the partition is empty, because the previous leader may have
-accepted commits after its last snapshot.
+accepted commits after its last snapshot, or that snapshot may have been lost. After an election it is written within
+`TAKEOVER_S`, so that elections do not keep restarting the interval.
 """
 
 from __future__ import annotations
@@ -60,6 +61,8 @@ _TopicOffsets: TypeAlias = "tuple[str, str, Mapping[int, CommittedOffset | None]
 SLICE_S = 0.002
 COLLECT_EVERY = 10
 """A leader collects older snapshots after its first snapshot, and then once in this many."""
+TAKEOVER_S = 5.0
+"""A new leader spreads the first snapshots of its partitions over this time."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 REPORT_AFTER_FAILURES = 4
@@ -78,6 +81,8 @@ class _Progress:
     """
 
     due_at: float
+    next_interval_s: float
+    """The wait after the next snapshot. It is shorter once, so that a broker's partitions are not all due together."""
     backoff: Backoff
     written_changes: int = -1
     digest: int = 0
@@ -222,17 +227,18 @@ class OffsetSnapshots:
         for slot in self._slots():
             if not self._may_write(slot):
                 continue
-            progress = former.get(slot)
-            if progress is None:
-                progress = _Progress(
-                    now + self._interval_s * self._rng.uniform(0.1, 1.0),
-                    Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S),
-                )
-            self._progress[slot] = progress
+            progress = self._progress[slot] = former.get(slot) or self._schedule_first(slot, now)
             if not _has_changed(slot, progress):
                 progress.stale_since = None
             elif progress.stale_since is None:
                 progress.stale_since = now
+
+    def _schedule_first(self, slot: OffsetsSlot, now: float) -> _Progress:
+        fraction, leadership = self._rng.uniform(0.1, 1.0), slot.partition.leadership
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        if leadership is not None and leadership.epoch_start > 0 and self._interval_s > TAKEOVER_S:
+            return _Progress(now + fraction * TAKEOVER_S, fraction * self._interval_s, backoff)
+        return _Progress(now + fraction * self._interval_s, self._interval_s, backoff)
 
     def _may_write(self, slot: OffsetsSlot) -> bool:
         """Whether this incarnation leads the slot in an epoch of its own and has its complete state.
@@ -274,7 +280,8 @@ class OffsetSnapshots:
             progress.written_changes, progress.stale_since = changes, None
             progress.digest, progress.is_failing = digest, False
             progress.backoff.reset()
-            progress.due_at = self._clock.monotonic() + self._interval_s
+            progress.due_at = self._clock.monotonic() + progress.next_interval_s
+            progress.next_interval_s = self._interval_s
             progress.written += 1
             progress.collect |= progress.written % COLLECT_EVERY == 0
             if progress.collect:

@@ -25,7 +25,7 @@ from strandline_broker.group.records import encode_offset_key
 from strandline_broker.group.requests import CommitRequest, PartitionCommit, TopicCommit
 from strandline_broker.group.shard import GroupShard
 from strandline_broker.tiering import offset_snapshots
-from strandline_broker.tiering.offset_snapshots import COLLECT_EVERY, OffsetSnapshots
+from strandline_broker.tiering.offset_snapshots import COLLECT_EVERY, TAKEOVER_S, OffsetSnapshots
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import load_newest_offsets
@@ -214,6 +214,27 @@ def test_the_first_of_an_epoch_is_written_although_nothing_changed_in_it(tmp_pat
         await world.look(INTERVAL_S)
         assert world.names() == [OffsetsName(4, 1), OffsetsName(6, 2)]
         assert (await world.newest()).groups.keys() == {"g"}
+
+    scenario(tmp_path, test)
+
+
+def test_frequent_elections_do_not_postpone_snapshots(tmp_path):
+    async def test(world):
+        await world.commit("g", "t", 4)
+        for epoch in range(5, 10):
+            world.resign()
+            world.lead(epoch)
+            await world.until(lambda: bool(world.runtime.active_slots()))
+            await world.look()
+            await world.look(TAKEOVER_S)
+            newest = await world.newest()
+            assert newest.name.leader_epoch == epoch
+            assert newest.groups["g"][TopicPartition("t", 0)].offset == epoch - 1
+            await world.commit("g", "t", epoch)
+        await world.look(INTERVAL_S)
+        await world.commit("g", "t", 10)
+        await world.look(INTERVAL_S - 1)
+        assert world.snapshots.written == 6, "the full interval applies again"
 
     scenario(tmp_path, test)
 
