@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -36,7 +37,7 @@ from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import encode_manifest
 from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
-from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected
+from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected, read_exactly
 from strandline_tiered.offsets_snapshot import encode_offsets
 from strandline_tiered.point_cut import Derivation
 from strandline_tiered.point_objects import derive
@@ -362,7 +363,7 @@ class SegmentCopier:
         async with self._spool.file(derivation.source.log_bytes) as file:
             await self._fetch_log(source, derived.source_tail, derived.entry.log_bytes, file)
             await asyncio.to_thread(file.flush)
-            log = _FileSource(file, derived.entry.log_bytes)
+            log = _CheckedLog(file, derived.entry.log_bytes, derived.source_tail)
             await self._store.put(
                 target, await asyncio.to_thread(build, derived.info, log, derived.companions)
             )
@@ -393,3 +394,26 @@ class _FileSource:
     def read(self, start: int, length: int) -> bytes:
         """See `Source.read`."""
         return os.pread(self._descriptor, length, start)
+
+
+class _CheckedLog:
+    """See `Source`: the first `size` bytes of a log, from a temporary file that has its whole blocks.
+
+    A derived object gets new checksums, which would hide any damage from the temporary directory.
+    """
+
+    def __init__(self, file: IO[bytes], size: int, tail: Tail) -> None:
+        self._file = _FileSource(file, tail.footer.log_bytes)
+        self._tail = tail
+        self.size = size
+
+    def read(self, start: int, length: int) -> bytes | memoryview:
+        """See `Source.read`."""
+        block_bytes, end = self._tail.footer.block_bytes, start + length
+        first, last = start - start % block_bytes, min(end + -end % block_bytes, self._file.size)
+        blocks = read_exactly(self._file, first, last - first)
+        try:
+            self._tail.check(first, blocks)
+        except FormatError as error:
+            raise OSError(errno.EIO, f"a temporary file is damaged: {error}") from error
+        return blocks[start - first : end - first]

@@ -1,0 +1,35 @@
+"""The objects that a restore derives at the cut of a restore point."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import KEYS, archived, led
+
+from strandline_tiered.object_store import SourceFailed
+from strandline_tiered.point_cut import Cut, Derivation
+from strandline_tiered.restore import SegmentCopier
+
+
+def test_damage_in_the_temporary_directory_gets_no_valid_checksums(monkeypatch):
+    fetch_log = SegmentCopier._fetch_log
+
+    async def fetch_and_damage(copier, source, tail, at_least_bytes, file):
+        await fetch_log(copier, source, tail, at_least_bytes, file)
+        file.flush()
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, 100)[0] ^ 1]), 100)
+
+    monkeypatch.setattr(SegmentCopier, "_fetch_log", fetch_and_damage)
+
+    async def test():
+        store = MemoryStore()
+        entry = (await archived(led(), store)).parts[0]
+        derivation = Derivation(entry, Cut(entry.end_offset))
+        with pytest.raises(SourceFailed, match="a temporary file is damaged"):
+            await SegmentCopier(store).copy(KEYS, entry, entry.key(KEYS), "copy", derivation)
+        assert "copy" not in store.objects
+
+    asyncio.run(test())
