@@ -18,7 +18,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.verify import verify_segment
 from strandline_broker.seams.local_disk import LocalDisk
-from strandline_broker.tiering.uploader import FileSource
+from strandline_broker.tiering.uploader import FileSource, GuardedFile
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import PartitionKeys, SegmentName
@@ -64,7 +64,9 @@ async def measure(directory: str, batch_bytes: int) -> tuple[float, float, float
     with ThreadPoolExecutor(1) as executor:
         if not await verify_segment(log, segment, executor):
             raise RuntimeError("the generated segment is not valid")
-        verifying = await _cpu_s(lambda: verify_segment(log, segment, executor))
+        verifying = await _cpu_s(
+            lambda: verify_segment(log, segment, executor, GuardedFile(segment.file, 0, content))
+        )
     guarding = await _cpu_s(lambda: _read_all(content)) - await _cpu_s(lambda: _read_all(plain))
     reading = await _cpu_s(lambda: check_deeply(store, keys, entry, None))
     await store.close()

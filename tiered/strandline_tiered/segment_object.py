@@ -12,6 +12,7 @@ object's size first fetches the fixed-length footer.
 
 from __future__ import annotations
 
+import copy
 import errno
 import struct
 from bisect import bisect_left, bisect_right
@@ -95,6 +96,12 @@ class ChecksummedLog:
         for number, piece in enumerate(pieces(log)):
             self._states.append(crc32c(piece, self._state_before(number)))
 
+    def reading_from(self, log: Source) -> ChecksummedLog:
+        """Return a copy that enforces the same checksums on another source of the same bytes."""
+        other = copy.copy(self)
+        other._log = log
+        return other
+
     def _state_before(self, number: int) -> int:
         return self._states[number - 1] if number % _PIECES_PER_BLOCK else 0
 
@@ -113,7 +120,9 @@ class ChecksummedLog:
         for number in range(first, after):
             at = number * PIECE_BYTES - begin
             if crc32c(data[at : at + PIECE_BYTES], self._state_before(number)) != self._states[number]:
-                raise OSError(errno.EIO, f"the log has changed near byte {begin + at} since it was verified")
+                raise OSError(
+                    errno.EIO, f"the log has changed near byte {begin + at} since it was first read"
+                )
         return data[start - begin : start - begin + length]
 
 

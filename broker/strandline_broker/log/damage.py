@@ -28,7 +28,7 @@ from strandline_broker.wire.batch import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from strandline_broker.seams.disk import File
+    from strandline_broker.seams.disk import ReadableFile
 
 MAX_BATCH_BYTES: Final = 128 << 20
 """A damaged length field is not followed beyond this size, which limits the memory of a search."""
@@ -65,7 +65,7 @@ class Expected:
 
 
 def scan_segment(
-    file: File, position: int, end: int, next_offset: int, expected: Expected
+    file: ReadableFile, position: int, end: int, next_offset: int, expected: Expected
 ) -> Iterator[tuple[int, BatchHeader] | DamagedRange]:
     """Yield the position and header of each intact batch in `[position, end)`, and each damaged range, in order.
 
@@ -115,12 +115,12 @@ def scan_segment(
             return
 
 
-def _header_at(file: File, position: int, end: int) -> BatchHeader | None:
+def _header_at(file: ReadableFile, position: int, end: int) -> BatchHeader | None:
     data = file.pread(HEADER_SIZE, position) if position + HEADER_SIZE <= end else b""
     return read_header(data) if len(data) == HEADER_SIZE else None
 
 
-def _is_confirmed(file: File, position: int, end: int, header: BatchHeader, end_offset: int) -> bool:
+def _is_confirmed(file: ReadableFile, position: int, end: int, header: BatchHeader, end_offset: int) -> bool:
     """Return whether what follows a batch confirms its offset, so that the gap before it is real.
 
     Earlier versions copied compacted logs without recording that they have gaps. In a log without gaps, a batch whose
@@ -132,7 +132,9 @@ def _is_confirmed(file: File, position: int, end: int, header: BatchHeader, end_
     return following.magic == MAGIC and header.next_offset <= following.base_offset < end_offset
 
 
-def _overlaps_next(file: File, position: int, end: int, header: BatchHeader, lowest_offset: int) -> bool:
+def _overlaps_next(
+    file: ReadableFile, position: int, end: int, header: BatchHeader, lowest_offset: int
+) -> bool:
     """Return whether the next batch begins below the end of this one, but would fit if this one began lower."""
     following = _header_at(file, position + header.size, end)
     return (
@@ -142,7 +144,7 @@ def _overlaps_next(file: File, position: int, end: int, header: BatchHeader, low
 
 
 def _next_intact(
-    file: File, damaged: int, end: int, first_offset: int, expected: Expected
+    file: ReadableFile, damaged: int, end: int, first_offset: int, expected: Expected
 ) -> tuple[int, int]:
     """Return the position and base offset of the first intact batch after `damaged`, or the ends of the segment."""
     for position in _candidates(file, damaged, end):
@@ -163,7 +165,7 @@ def _next_intact(
     return end, expected.end_offset
 
 
-def _candidates(file: File, damaged: int, end: int) -> Iterator[int]:
+def _candidates(file: ReadableFile, damaged: int, end: int) -> Iterator[int]:
     """Yield the positions at which a batch may begin. A record's value may contain a batch, so the length comes first."""
     header = _header_at(file, damaged, end)
     if header is not None and HEADER_SIZE <= header.size <= MAX_BATCH_BYTES:
@@ -175,7 +177,7 @@ def _candidates(file: File, damaged: int, end: int) -> Iterator[int]:
         yield from (start + match.start() for match in _HEADER_START.finditer(chunk))
 
 
-def flipped_batch(file: File, position: int, end: int, next_offset: int) -> BatchHeader | None:
+def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int) -> BatchHeader | None:
     """Return the true header of a batch that differs from a valid one in exactly one bit, or None for other damage.
 
     A crash tears a write into whole sectors, so such a batch was written completely. The result only classifies the

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from strandline_broker.wire.batch import HEADER_SIZE, LOG_OVERHEAD, MAGIC, BatchHeader, crc_ok, read_header
 
 if TYPE_CHECKING:
-    from strandline_broker.seams.disk import File
+    from strandline_broker.seams.disk import ReadableFile
 
 _HEADER_CHUNK = 16 << 10
 _VERIFY_CHUNK = 1 << 20
@@ -41,7 +41,7 @@ def check_header(header: BatchHeader, path: str, position: int, end: int) -> Non
         raise CorruptBatch(path, position, f"offset {header.base_offset} + {header.last_offset_delta}")
 
 
-def iter_headers(file: File, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
+def iter_headers(file: ReadableFile, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
     """Yield (position, header) of each batch in `[position, end)`.
 
     Checksums are not verified. Raises CorruptBatch.
@@ -64,7 +64,7 @@ def iter_headers(file: File, position: int, end: int) -> Iterator[tuple[int, Bat
         position += LOG_OVERHEAD + header.length
 
 
-def iter_verified(file: File, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
+def iter_verified(file: ReadableFile, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
     """Like `iter_headers`, but also verify the checksum of every batch. Raises CorruptBatch."""
     chunk = memoryview(b"")
     chunk_start = position
@@ -96,5 +96,5 @@ def iter_verified(file: File, position: int, end: int) -> Iterator[tuple[int, Ba
         position += size
 
 
-def _refill(file: File, position: int, length: int) -> memoryview:
+def _refill(file: ReadableFile, position: int, length: int) -> memoryview:
     return memoryview(file.pread(length, position))

@@ -21,12 +21,12 @@ from strandline_broker.seams.threads import sharing_gil
 from strandline_broker.wire.batch import TRANSACTIONAL_FLAG, iter_records, read_end_txn_marker
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
     from concurrent.futures import Executor
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.segment import Segment
-    from strandline_broker.seams.disk import File
+    from strandline_broker.seams.disk import ReadableFile
     from strandline_broker.wire.batch import BatchHeader
 
 SLICE_BYTES: Final = 4 << 20
@@ -49,20 +49,29 @@ class SeenTransactions:
     """Whether all earlier batches on the volume were read. Only then can a transaction index be rebuilt."""
 
 
-async def verify_segment(log: Log, segment: Segment, executor: Executor) -> bool:
+async def verify_segment(
+    log: Log, segment: Segment, executor: Executor, file: ReadableFile | None = None
+) -> bool:
     """Verify a segment and the index entries of its aborted transactions. Return whether it is intact. Raises OSError.
 
-    The result is also False if the log has changed meanwhile.
+    The result is also False if the log has changed meanwhile. The batches are read through `file`, if it is given.
     """
     start_offset, end_offset = segment.base_offset, segment.next_offset
-    if await verify_range(log, start_offset, end_offset, executor):
+    files = {segment: file} if file is not None else None
+    if await verify_range(log, start_offset, end_offset, executor, files):
         return segment in log.segments
     # A wrong transaction index is rebuilt only in a pass from the first segment.
     may_rebuild = not segment.damage and log.segment_of(start_offset) > 0
-    return may_rebuild and await verify_range(log, 0, end_offset, executor) and segment in log.segments
+    return may_rebuild and await verify_range(log, 0, end_offset, executor, files) and segment in log.segments
 
 
-async def verify_range(log: Log, start_offset: int, end_offset: int, executor: Executor) -> bool:
+async def verify_range(
+    log: Log,
+    start_offset: int,
+    end_offset: int,
+    executor: Executor,
+    files: Mapping[Segment, ReadableFile] | None = None,
+) -> bool:
     """Like `verify_segment`, for all segments that overlap `[start_offset, end_offset)`."""
     first = log.segment_of(start_offset)
     seen = SeenTransactions(is_complete=first == 0)
@@ -76,7 +85,7 @@ async def verify_range(log: Log, start_offset: int, end_offset: int, executor: E
         has_open = min(seen.first_offsets.values(), default=end_offset) < end_offset
         if segment.base_offset > last_needed and not has_open:
             break
-        if not await check_segment(log, segment, executor, seen):
+        if not await check_segment(log, segment, executor, seen, file=files.get(segment) if files else None):
             return False
     return True
 
@@ -87,6 +96,8 @@ async def check_segment(
     executor: Executor,
     seen: SeenTransactions,
     pace: Callable[[int], Awaitable[None]] | None = None,
+    *,
+    file: ReadableFile | None = None,
 ) -> bool:
     """Verify one segment, and return whether it is intact and unchanged. `pace` is called with the bytes read.
 
@@ -99,7 +110,7 @@ async def check_segment(
     def is_unchanged() -> bool:
         return not log.failed and segment in log.segments and version == (log.sync_round, segment.patch_count)
 
-    check = SegmentCheck(log, segment, seen)
+    check = SegmentCheck(log, segment, seen, file or segment.file)
     try:
         while check.position < check.size and is_unchanged():
             before = check.position
@@ -151,10 +162,10 @@ def _repair_indexes(log: Log, segment: Segment, check: SegmentCheck, *, may_rebu
 class SegmentCheck:
     """One pass over a segment. Create it on the event loop, run `read_slice` in a thread, and then call `finish`."""
 
-    def __init__(self, log: Log, segment: Segment, seen: SeenTransactions) -> None:
+    def __init__(self, log: Log, segment: Segment, seen: SeenTransactions, file: ReadableFile) -> None:
         """Capture the segment and its indexes. Raises OSError."""
         self.size, self.position = segment.size, 0
-        self._file: File = segment.file
+        self._file = file
         self._base_offset = self._next_offset = segment.base_offset
         self._end_offset, self._log_start = segment.next_offset, log.start_offset
         self._is_sealed = segment is not log.active

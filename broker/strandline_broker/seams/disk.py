@@ -32,13 +32,21 @@ def is_out_of_descriptors(error: OSError) -> bool:
     return error.errno in (errno.EMFILE, errno.ENFILE)
 
 
-class File(Protocol):
+class ReadableFile(Protocol):
+    """The part of a `File` that a scan needs."""
+
+    path: str
+
+    def pread(self, length: int, offset: int) -> bytes:
+        """Read up to `length` bytes; shorter only at the end of the file."""
+        ...
+
+
+class File(ReadableFile, Protocol):
     """An open file.
 
     The descriptor is closed when the last reference is dropped, so a response can finish sending from a deleted segment.
     """
-
-    path: str
 
     def fileno(self) -> int:
         """Return a descriptor usable with `os.sendfile`, or -1 if there is none (simulated files)."""
@@ -53,10 +61,6 @@ class File(Protocol):
 
         Raises DiskError, in which case `size()` shows how much was written.
         """
-        ...
-
-    def pread(self, length: int, offset: int) -> bytes:
-        """Read up to `length` bytes; shorter only at the end of the file."""
         ...
 
     def pread_into(self, buffer: bytearray | memoryview, offset: int) -> int:

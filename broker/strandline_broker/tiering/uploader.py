@@ -28,7 +28,7 @@ from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import SegmentName
 from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import CorruptResponse, ObjectStoreError, SourceFailed
+from strandline_tiered.object_store import PIECE_BYTES, CorruptResponse, ObjectStoreError, SourceFailed
 from strandline_tiered.protocol_messages import Compaction, RangeUploaded
 from strandline_tiered.segment_object import ChecksummedLog, Companions, SegmentInfo, build, indexes_of
 from strandline_tiered.verify import check_deeply
@@ -197,13 +197,15 @@ class SegmentUploader:
         end_position = await self._position_of(log, segment, end) if is_clipped else segment.size
         # Damage that passes the verification lies below the log start, and must stay out of the object.
         skipped_bytes = start_position if is_partial or segment.damage else 0
-        source = PausingSource(
-            FileSource(segment.file, end_position - skipped_bytes, skipped_bytes), self._pause_if_alone
-        )
-        # The checksums are computed before the verification and enforced after it, so they describe verified bytes.
+        source = FileSource(segment.file, end_position - skipped_bytes, skipped_bytes)
+        # The verification and the upload both enforce these checksums, so they read the same bytes even from a bad disk.
         loop = asyncio.get_running_loop()
-        content = await loop.run_in_executor(self.executor, ChecksummedLog, source)
-        await self._verify(log, segment)
+        content = await loop.run_in_executor(
+            self.executor, ChecksummedLog, PausingSource(source, self._pause_if_alone)
+        )
+        await self._verify(
+            log, segment, GuardedFile(segment.file, skipped_bytes, content.reading_from(source))
+        )
         if segment.damage and segment.damage[-1].end > skipped_bytes:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} has damaged batches")
         # Capture everything else from the log before the next await, because the log may change or close afterwards.
@@ -248,9 +250,9 @@ class SegmentUploader:
             await self._verify(log, segment)  # reports the damage
             raise
 
-    async def _verify(self, log: Log, segment: Segment) -> None:
-        """Verify a segment's batches and indexes. Damage starts the segment's repair. Raises KafkaError, OSError."""
-        if not await verify_segment(log, segment, self.executor):
+    async def _verify(self, log: Log, segment: Segment, file: GuardedFile | None = None) -> None:
+        """Verify a segment's batches and indexes. Damage starts its repair. Raises KafkaError, OSError, SourceFailed."""
+        if not await verify_segment(log, segment, self.executor, file):
             what = "is damaged and waits for its repair" if segment.damage else "has changed"
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} {what}")
 
@@ -336,6 +338,37 @@ class FileSource:
     def read(self, start: int, length: int) -> bytes:
         """See `Source.read`."""
         return self._file.pread(length, self._position + start)
+
+
+class GuardedFile:
+    """A `ReadableFile` that takes the bytes from `position` on from `content`, which enforces their checksums."""
+
+    __slots__ = ("_content", "_file", "_pieces", "_pieces_start", "_position", "path")
+
+    def __init__(self, file: File, position: int, content: ChecksummedLog) -> None:
+        self.path = file.path
+        self._file = file
+        self._position = position
+        self._content = content
+        # A checksum covers a whole piece. The last pieces are kept, because a scan reads headers and markers twice.
+        self._pieces = memoryview(b"")
+        self._pieces_start = 0
+
+    def pread(self, length: int, offset: int) -> bytes:
+        """See `ReadableFile.pread`. Raises OSError, SourceFailed."""
+        start = max(offset, self._position)
+        end = min(offset + length, self._position + self._content.size)
+        if start >= end:
+            return self._file.pread(length, offset)
+        before = self._file.pread(start - offset, offset) if offset < start else b""
+        after = self._file.pread(offset + length - end, end) if end < offset + length else b""
+        return b"".join((before, self._read_content(start - self._position, end - self._position), after))
+
+    def _read_content(self, start: int, end: int) -> memoryview:
+        if start < self._pieces_start or end > self._pieces_start + len(self._pieces):
+            first, last = start - start % PIECE_BYTES, min(end + -end % PIECE_BYTES, self._content.size)
+            self._pieces, self._pieces_start = memoryview(self._content.read(first, last - first)), first
+        return self._pieces[start - self._pieces_start : end - self._pieces_start]
 
 
 class PausingSource:

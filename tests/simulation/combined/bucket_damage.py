@@ -16,7 +16,7 @@ from tests.simulation.combined.feature import Action, Draft, Feature, LivePartit
 from tests.simulation.schedule import TopicPlan
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.log import retention, scan
+from strandline_broker.log import retention
 from strandline_broker.tiering import scrub
 from strandline_broker.tiering.uploader import FileSource
 from strandline_tiered.keys import ClaimName, ManifestName, PartitionKeys, parse_key
@@ -49,35 +49,27 @@ _WAIT_S = 5.0
 
 
 class _Misreads:
-    """Flips the last bit of the next uploaded segment, for the upload and for the first verification that reads it.
+    """Flips the last bit of the next uploaded segment whenever that upload reads it.
 
-    Clients still get the intact bytes, so only the upload can spread the damage.
+    Every other read of the file is intact, so the upload must verify the very bytes that it sends.
     """
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self.is_armed = False
         self._source: FileSource | None = None
-        self._is_detected = False
 
     def patches(self) -> list[Patch]:
-        read, refill = FileSource.read, scan._refill
+        read = FileSource.read
 
         def misread(source: FileSource, start: int, length: int) -> bytes:
             if self.is_armed and f"{KEPT}-0/" in source._file.path:
-                self.is_armed, self._source, self._is_detected = False, source, False
+                self.is_armed, self._source = False, source
+                self._journal.count("segments misread")
             data = read(source, start, length)
             return _flipped(data, source.size - 1 - start) if source is self._source else data
 
-        def misread_refill(file: Any, position: int, length: int) -> memoryview:
-            data, source = refill(file, position, length), self._source
-            if source is None or file is not source._file or self._is_detected:
-                return data
-            self._is_detected = True
-            self._journal.count("segments misread")
-            return memoryview(_flipped(bytes(data), source._position + source.size - 1 - position))
-
-        return [(FileSource, "read", misread), (scan, "_refill", misread_refill)]
+        return [(FileSource, "read", misread)]
 
 
 def _flipped(data: bytes, position: int) -> bytes:

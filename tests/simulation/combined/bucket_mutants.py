@@ -19,6 +19,10 @@ def _no_verification() -> list[Patch]:
     return [(uploader, "verify_segment", intact)]
 
 
+def _separate_verification() -> list[Patch]:
+    return [(uploader, "GuardedFile", lambda file, position, content: file)]
+
+
 def _no_repair() -> list[Patch]:
     return [
         (BucketRepair, "_start", lambda self, damage: None),
@@ -46,6 +50,13 @@ BUCKET_MUTANTS: dict[str, CombinedMutant] = {
     "damaged-segment-uploaded": CombinedMutant(
         "a leader uploads a segment without verifying it",
         _no_verification,
+        (step(4.0, "misread-segment"),),
+        rule="damaged upload",
+        topics=(KEPT_TOPIC,),
+    ),
+    "other-bytes-verified": CombinedMutant(
+        "a leader verifies a segment without comparing it with the bytes that it uploads",
+        _separate_verification,
         (step(4.0, "misread-segment"),),
         rule="damaged upload",
         topics=(KEPT_TOPIC,),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import random
 
 import pytest
 from tests.harness import virtual_run
@@ -14,10 +16,11 @@ from strandline_broker.log.producers import decode
 from strandline_broker.replica.remote import RemoteUnavailable
 from strandline_broker.tiering import uploader as uploader_module
 from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentUploader
 from strandline_broker.wire.batch import read_header
-from strandline_tiered.object_store import PartsSource, pieces
+from strandline_tiered.object_store import PIECE_BYTES, PartsSource, pieces
 from strandline_tiered.protocol_messages import Upload
-from strandline_tiered.segment_object import build, parse_tail
+from strandline_tiered.segment_object import ChecksummedLog, build, parse_tail
 from strandline_tiered.verify import WrongIndex, check_deeply
 
 
@@ -57,11 +60,55 @@ def test_damage_after_the_verification_fails_the_upload():
                 return await super().put(key, content)
 
         store = Late()
-        with pytest.raises(KafkaError, match="since it was verified"):
+        with pytest.raises(KafkaError, match="since it was first read"):
             await uploader(store).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
         assert store.objects == {}
 
     virtual_run.run(test())
+
+
+@pytest.mark.parametrize("bad_reads", [{0}, {1}, {2}, {0, 1}, {0, 2}, {1, 2}, {0, 1, 2}], ids=str)
+def test_a_disk_that_misreads_intermittently_never_damages_an_upload(monkeypatch, bad_reads):
+    """An upload reads its segment for the checksums, for the verification and for the request."""
+
+    async def test():
+        partition, store, reads = led(), MemoryStore(), itertools.count()
+        segment = partition.log.segments[0]
+        pread = type(segment.file).pread
+
+        def misread(file, length, offset):
+            data = pread(file, length, offset)
+            is_whole = file is segment.file and length == segment.size
+            return flipped(data, 100) if is_whole and next(reads) in bad_reads else data
+
+        monkeypatch.setattr(SegmentUploader, "_position_of", first_position)
+        monkeypatch.setattr(type(segment.file), "pread", misread)
+        with pytest.raises(KafkaError):
+            await uploader(store).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
+        assert store.objects == {}
+
+    async def first_position(*args):
+        return 0  # the search for it would read the segment once more
+
+    virtual_run.run(test())
+
+
+def test_a_guarded_file_checks_exactly_the_range_of_the_upload():
+    disk, data = led().log.disk, random.Random(0).randbytes(3 * PIECE_BYTES)
+    disk.write_atomic("segment", data)
+    file, start, end = disk.open("segment"), 100, len(data) - 100
+    content = ChecksummedLog(FileSource(file, end - start, start))
+    guarded = GuardedFile(file, start, content)
+    edges = (0, start, start + 1, start + PIECE_BYTES, start + PIECE_BYTES + 1, end, len(data) + 1)
+    for low, high in itertools.combinations(edges, 2):
+        assert guarded.pread(high - low, low) == data[low:high]
+    for position in (start - 1, end - 1, end):
+        file.pwrite(bytes([data[position] ^ 1]), position)
+    guarded = GuardedFile(file, start, content)
+    assert guarded.pread(start + 1, 0) == flipped(data, start - 1)[: start + 1]
+    assert guarded.pread(1, end) == bytes([data[end] ^ 1])
+    with pytest.raises(OSError, match="has changed"):
+        guarded.pread(2, end - 1)
 
 
 def test_an_object_is_read_back_if_the_store_checks_no_checksum():
