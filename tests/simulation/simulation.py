@@ -134,6 +134,9 @@ class LoggedErrors(logging.Handler):
         # Schedules inject disk failures, which the product is expected to log.
         if error is not None and not isinstance(error, OSError | PowerLoss):
             self._journal.violation("logged error", f"{record.getMessage()}: {error!r} at {_place(error)}")
+        # pytest has formatted the record and keeps it. Its references would keep the run's coroutines alive beyond
+        # `no_collections`, and their finalization would then fail an unrelated test.
+        record.msg, record.args, record.exc_info = record.getMessage(), None, None
 
 
 def _place(error: BaseException) -> str:
