@@ -5,6 +5,7 @@ be years old, in the future or absent.
 
 A *mark* records that the records from its offset on were appended at its time or later. The log sets one with the first
 append to a segment, so other appends cost nothing. Followers of a tiered partition use their leader's marks instead.
+A follower keeps its own marks until a leader sends some, which a leader of an earlier version never does.
 
 The file is never synced, because a missing mark can only make records look older: the previous mark applies, or the age is
 unknown, which callers treat as overdue.

@@ -571,7 +571,10 @@ class Segment:
             del marks[next(iter(marks))]
 
     def _allocate(self, file: File, end: int) -> None:
-        """Preallocate blocks beyond `end`. The next preallocation starts when half of them are used."""
+        """Preallocate blocks beyond `end`, so that the file has few fragments to free when it is deleted.
+
+        The next preallocation starts when half of them are used.
+        """
         limit = self._size_limit()
         self._allocated = min(end + min(max(end, self._expected_bytes), _MAX_ALLOCATE_AHEAD_BYTES), limit)
         self._allocate_at = (end + self._allocated) // 2 if self._allocated < limit else MAX_OFFSET
@@ -800,7 +803,7 @@ class Segment:
         return found
 
     def forget_shared_read(self) -> None:
-        """Make the next reader read the file again."""
+        """Make the next reader read the file again. Damage, a repair, a truncation and a roll all end the sharing."""
         self.shared_read = None
 
     def cut(self, start: int, limit: int) -> int:

@@ -525,6 +525,7 @@ class ReplicaManager:
 
         def urgency(entry: _Wanted) -> tuple[bool, bool, int, bool]:
             # Small topics are opened first, so that they do not wait for a topic with a thousand partitions.
+            # Among equals, the logs that this broker leads go first, because no other replica serves their clients.
             topic, _, state = entry
             return (
                 topic.deleting,
