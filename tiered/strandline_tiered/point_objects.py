@@ -28,8 +28,7 @@ from strandline_tiered.segment_object import (
     parse_tail,
 )
 
-# Kafka's formats (docs/formats.md). From a batch header: the base offset, the length after that field, and the largest
-# timestamp.
+# Kafka's formats. From a batch header: the base offset, the length after that field, and the largest timestamp.
 _BATCH = struct.Struct(">qi23xq")
 _BATCH_PREFIX_BYTES = 12
 _ABORTED = struct.Struct(">hqqqq")
