@@ -83,6 +83,8 @@ class SourceSegment:
     size: int
     start_position: int = 0
     """Where reading begins. It is above 0 to skip damaged batches that lie below the log start."""
+    has_aborted: bool = False
+    """Whether the segment's transaction index has entries, so that its file must exist."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -343,6 +345,8 @@ class InlineWorker:
                 self._disk.read_bytes(source.path.removesuffix(LOG_SUFFIX) + TXN_INDEX_SUFFIX)
             )
         except FileNotFoundError:
+            if source.has_aborted:
+                raise  # aborted values would supersede committed ones
             return []
 
     def _index(

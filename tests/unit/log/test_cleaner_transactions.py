@@ -47,6 +47,20 @@ def test_an_aborted_value_is_removed_and_supersedes_nothing(open_log: OpenLog) -
     assert [record.value for record in contents(log) if record.value in (b"good", b"aborted")] == [b"good"]
 
 
+def test_a_removed_index_never_lets_an_aborted_value_supersede_another(open_log: OpenLog) -> None:
+    log = open_log(ROOMY)
+    append(log, keyed([(b"k", b"good")]))
+    write(log, 7, 0, b"k", b"aborted")
+    end(log, 7)
+    seal(log)
+    # The log keeps the file open, so its own reads and verifications still succeed.
+    assert aborted(log) == [(7, 1, 2)]
+    log.disk.remove("topic-0/00000000000000000000.txnindex")
+    with pytest.raises(FileNotFoundError):
+        clean(log)
+    assert visible(log) == [(0, b"k", b"good")]
+
+
 def test_a_transaction_whose_marker_is_after_the_cleaned_range(open_log: OpenLog) -> None:
     log = open_log(ROOMY)
     append(log, keyed([(b"k", b"good")]))
