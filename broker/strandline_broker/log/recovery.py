@@ -46,6 +46,7 @@ from strandline_broker.log.files import ClosedFile
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
+    INDEX_SUFFIX,
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
     LOG_SUFFIX,
@@ -168,6 +169,8 @@ class _Loader:
         """Base offset of the first validated segment. Earlier segments are known to be synced."""
         self.transaction_indexes: set[int] = set()
         """Base offsets of the segments that have a transaction index."""
+        self.first_unindexed = LONG_MAX
+        """Base offset of the first segment that should have an offset index and has none."""
 
     def load(self, producers: ProducerState, start_offset: int, *, names_synced: bool) -> LoadedLog:
         is_new = not self.disk.exists(self.directory)
@@ -302,6 +305,10 @@ class _Loader:
                 self._remove(f"{self.directory}/{name}")
             elif name.endswith(TXN_INDEX_SUFFIX):
                 self.transaction_indexes.add(offset)
+        # After a crash, the active segment of a longer log is not expected to have an index yet.
+        expected = bases if self.report.clean or len(bases) == 1 else bases[:-1]
+        indexed = {offset for offset, name in indexes if name.endswith(INDEX_SUFFIX)}
+        self.first_unindexed = min(set(expected) - indexed, default=LONG_MAX)
         for base in bases:
             segment = self._segment(base)
             segment.size = segment.file.size()
@@ -343,7 +350,7 @@ class _Loader:
             if segment.transactions is not None and segment.next_offset > covered:
                 segment.transactions.truncate_to(covered)
         bases = [segment.base_offset for segment in self.segments]
-        unproven = self._aborted_before_unsynced_snapshot()
+        unproven = self._replay_unproven_aborts()
         by_marker = {transaction.last_offset: transaction for transaction in unproven + replayed}
         aborted = [by_marker[offset] for offset in sorted(by_marker)]
         for number, found in groupby(
@@ -360,16 +367,22 @@ class _Loader:
                     file.datasync()
                 self.names_changed = True
 
-    def _aborted_before_unsynced_snapshot(self) -> list[AbortedTransaction]:
-        """Return the transactions that were aborted between the last two snapshots, unless a sync has followed the last.
+    def _replay_unproven_aborts(self) -> list[AbortedTransaction]:
+        """Return the transactions that were aborted before the last snapshot, and that the indexes may lack.
 
         A snapshot and the index entries before it are synced together. Only a recovery point above the snapshot proves that
-        sync. Without it, a power loss may have kept the snapshot and lost the entries.
+        sync. Without it, a power loss may have kept the snapshot and lost the entries since the previous one.
+
+        A missing transaction index looks like a segment without aborts. If the offset index is missing too, an
+        administrator has probably removed all indexes of the segment to have them rebuilt.
         """
-        if self.report.clean or not self.snapshots or self.snapshots[-1] < self.report.recovery_point:
+        if not self.snapshots:
+            return []
+        is_synced = self.report.clean or self.snapshots[-1] < self.report.recovery_point
+        if is_synced and self.first_unindexed >= self.snapshots[-1]:
             return []
         first_offset = self.segments[0].base_offset
-        earlier = [offset for offset in self.snapshots[:-1] if offset >= first_offset]
+        earlier = [offset for offset in self.snapshots[:-1] if first_offset <= offset <= self.first_unindexed]
         producers = ProducerState()
         load_producers(
             producers, self.segments, earlier, first_offset, self.snapshots[-1], self.now_ms, lambda _: None

@@ -106,6 +106,23 @@ def test_all_is_known_after_a_restart(
     assert aborted(again)[-1][0] == 9
 
 
+@pytest.mark.parametrize("clean", [False, True])
+@pytest.mark.parametrize("removed", [slice(None), slice(1, 2)], ids=["all segments", "one segment"])
+@pytest.mark.parametrize("config", [SMALL, LogConfig()], ids=["many segments", "only the active one"])
+def test_removing_all_indexes_of_a_segment_exposes_no_aborted_record(config, removed, clean):
+    disk = SimDisk()
+    log = Log.open(disk, "topic-0", config, now_ms=NOW_MS, clean=False)
+    expected = fill(log, 20)
+    log.close()
+    for segment in log.segments[removed]:
+        for path in segment.paths()[:-1]:
+            disk.remove(path)
+    for _ in range(2):
+        log = Log.open(disk, "topic-0", config, now_ms=NOW_MS, clean=clean, recovery_point=log.end_offset)
+        assert aborted(log) == expected
+        disk = disk.crash(random.Random(0))
+
+
 def test_a_damaged_index_is_rebuilt(open_log: OpenLog, disk: FailingDisk) -> None:
     log = open_log(SMALL)
     expected = fill(log)
