@@ -420,8 +420,8 @@ def test_a_missing_segment_file_of_a_tiered_log_is_replaced_by_another_copy(tmp_
     run(scenario())
 
 
-@pytest.mark.parametrize("was_tiered", [True, False])
-def test_a_missing_tier_log_start_deletes_no_offloaded_record(tmp_path, was_tiered):
+@pytest.mark.parametrize(("was_tiered", "crashes"), [(True, False), (False, False), (False, True)])
+def test_a_missing_tier_log_start_deletes_no_offloaded_record(tmp_path, was_tiered, crashes):
     async def scenario():
         bucket = MemoryStore()
         async with trio(tmp_path, bucket=bucket if was_tiered else None) as three:
@@ -432,7 +432,8 @@ def test_a_missing_tier_log_start_deletes_no_offloaded_record(tmp_path, was_tier
             if not was_tiered:
                 await three.partition(broker_id).delete_records(6)
             await until(lambda: three.partition(broker_id).log.start_offset == 6)
-            await three.stop(broker_id)
+            await asyncio.sleep(0.1)
+            await (three.crash(broker_id) if crashes else three.stop(broker_id))
             if was_tiered:
                 three.made.disk(broker_id).remove(f"{TOPIC}-0/tier-log-start")
             three.made.bucket = bucket

@@ -1297,6 +1297,8 @@ class Log:
 
         def done() -> None:
             self._adopt_start(offset)
+            if self.tier is None and self.epochs.dirty:
+                self.sync_soon()  # after a crash, `restore_tier` would take stale epochs for offloaded records
             if then is not None:
                 then()
 
