@@ -26,6 +26,7 @@ from strandline_cli.output import (
     WIDE,
     confirm,
     output_option,
+    plural,
     print_object,
     print_table,
     printable,
@@ -36,6 +37,10 @@ from strandline_operator.validation.quantity import format_time
 
 _OFFLINE: Final = (
     "partitions of __transaction_state are offline, so some transactional ids have no coordinator"
+)
+_MAY_BE_HIDDEN: Final = (
+    "also appears to hang if you may not describe its transactional id, or if its coordinator is offline and you may "
+    "not describe the topic __transaction_state"
 )
 
 
@@ -104,12 +109,15 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
     admin = target.admin()
     if topic is not None:
         find_topic(admin, topic)
-    online = [
-        (name, number)
+    leaders = {
+        (name, number): partition.leader
         for name, metadata in admin.list_topics(timeout=TIMEOUT_S).topics.items()
         for number, partition in metadata.partitions.items()
-        if topic in (None, name) and partition.leader >= 0
-    ]
+        if topic in (None, name)
+    }
+    if offline := sorted(f"{name}-{number}" for (name, number), leader in leaders.items() if leader < 0):
+        warn(f"the list omits {plural(len(offline), 'partition')} without a leader, such as {offline[0]}")
+    online = [position for position, leader in leaders.items() if leader >= 0]
     # Only a partition whose last stable offset lags has an open transaction.
     stable = list_offsets(admin, online, "latest", committed=True)
     blocked = [
@@ -137,6 +145,8 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
     if items:
         columns = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRANSACTIONAL-ID")
         print_table(columns, [item.values() for item in items])
+        if any(not write.transactional_id and write.producer_id < MIRRORED_PRODUCER_BIT for write in found):
+            warn(f"a transaction {_MAY_BE_HIDDEN}")
         if copied := sorted(
             {write.partition[0] for write in found if write.producer_id >= MIRRORED_PRODUCER_BIT}
         ):
@@ -248,7 +258,7 @@ def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int
             )
         warn(
             f"this discards the records of producer {found.producer_id} in {topic}-{partition} from offset "
-            f"{start_offset}. A transaction also appears to hang if you may not describe its transactional id"
+            f"{start_offset}. A transaction {_MAY_BE_HIDDEN}"
         )
         confirm("Abort the transaction?", yes=yes)
         queries.abort_write(admin, found)
