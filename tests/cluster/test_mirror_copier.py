@@ -8,7 +8,8 @@ from unittest import mock
 from tests.harness import share_client
 from tests.harness.group_requests import ConsumerMember
 from tests.harness.in_process import eventually, leads, now, run
-from tests.harness.mirrors import SHOP, SPEC, pair, site
+from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site, site_of
+from tests.harness.tenants import tenant_site
 from tests.harness.trio import patch_spec
 
 from strandline_broker.cluster.model import CLUSTER, TOPIC
@@ -255,6 +256,24 @@ def test_the_copier_only_reports_what_a_topic_in_git_needs(tmp_path):
             await patch_spec(target.made.store, TOPIC, ORDERS, "config", {"mirror.promoted": "true"})
             status = await eventually(both.inspect, lambda status: status.promoted)
             assert (status.all_problems(), status.topics[0].given_up) == ([], ())
+
+    run(scenario())
+
+
+def test_a_promotion_warns_that_the_targets_retention_may_have_deleted_records(tmp_path, capsys):
+    async def scenario():
+        tenant = {"namespace": "shop", "limits": {"retentionMs": 60_000}}
+        authorization = {"type": "simple", "superUsers": ["User:ANONYMOUS"]}
+        async with (
+            tenant_site(tmp_path, tenant, authorization=authorization) as target,
+            site(tmp_path, "source", target.machines.network) as source,
+        ):
+            await source.create(ORDERS, 1, {"retention.ms": "-1"})
+            copier = Pair(source, site_of(target, target.node)).new_copier(PROMOTE)
+            await commands._wait(copier, {ORDERS}, None)
+        (warning,) = (line for line in capsys.readouterr().err.splitlines() if line.startswith("warning"))
+        assert "it applies retention.ms=60000" in warning
+        assert "not copied again" in warning
 
     run(scenario())
 

@@ -414,6 +414,7 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
     copier.restrict(names)
     started = time.monotonic()
     shown: set[Reason] = set()
+    warned: set[str] = set()
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(copier.run())
         while timeout_s is None or time.monotonic() < started + timeout_s:
@@ -431,6 +432,12 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
                         f"group {group} is ahead of the source; if it was rewound there, reset its offsets here"
                     )
                 return topics
+            # A promotion does not wait for this problem, and ends it.
+            for topic in topics:
+                for problem in topic.problems:
+                    if problem.reason is Reason.SETTINGS_DIFFER and topic.name not in warned:
+                        warned.add(topic.name)
+                        warn(problem.message)
             waiting = [*found.problems, *(blocker for topic in topics for blocker in topic.blockers)]
             for problem in waiting if time.monotonic() > started + _REPORT_S else ():
                 if problem.reason not in shown:

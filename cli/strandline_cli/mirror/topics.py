@@ -256,9 +256,7 @@ class Topics:
         except RequestError as error:
             problem = error.problem(topic.name)
             if problem.reason is Reason.TARGET_REJECTED and topic.target is not None:
-                problem = Problem(
-                    Reason.SETTINGS_DIFFER, f"{topic.name}: {self._differences(topic)}: {error}"
-                )
+                problem = Problem(Reason.SETTINGS_DIFFER, self._explain_differences(topic, error))
             if problem.reason not in UNAVAILABLE:
                 self._rejected_at[topic.name] = self._mirror.clock.monotonic()
         topic.note("maintain", problem, self._mirror.clock.monotonic())
@@ -338,12 +336,17 @@ class Topics:
                 if result.error_code != ErrorCode.INVALID_PARTITIONS:
                     check(Side.TARGET, result)
 
-    def _differences(self, topic: Topic) -> str:
+    def _explain_differences(self, topic: Topic, error: RequestError) -> str:
         changes = rules.changed_settings(topic.settings, topic.target_settings or {})
         wanted = [f"{name}={value}" for name, value in changes.items()]
         if (count := self.partition_count(topic)) > len(topic.existing):
             wanted.append(f"{count} partitions")
-        return f"the source has {', '.join(wanted)}, but the target rejects the change"
+        message = (
+            f"{topic.name}: the source has {', '.join(wanted)}, but the target rejects the change: {error}"
+        )
+        if changes.keys().isdisjoint(_LIMITED):
+            return message
+        return f"{message.rstrip('.')}. Records that the target deletes meanwhile are not copied again"
 
 
 def _explain_conflict(topic: Topic, source_id: str | None, target_id: str | None) -> str:
