@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 
 NO_RECORDS = b""
 NO_REPLICA = -1
+_ROW_DIVERGING = 8
 _ROW_LEADER = 9
 _ROW_TIER = 11
 _ROW_COMPACTION = 12
@@ -164,7 +165,7 @@ class FetchSession:
                     continue
                 target.sent_high_watermark = row[2]  # type: ignore[assignment]
                 target.sent_start_offset = row[4]  # type: ignore[assignment]
-                if len(row) > _ROW_COMPACTION:
+                if len(row) > _ROW_DIVERGING:
                     _remember_tags(target, row)
                 if row[7] is not NO_RECORDS:
                     self.targets.move_to_end(target.name)
@@ -319,7 +320,10 @@ def encode_rows(
 
 
 def _remember_tags(target: FetchTarget, row: Row) -> None:
-    """Record the tagged fields that only followers receive."""
+    """Record the tagged fields of a row without an error. It has either a diverging epoch or the fields for followers."""
+    if row[_ROW_DIVERGING] is not None:
+        target.sent_high_watermark = -1  # the client only truncates, so it needs the offsets again afterwards
+        return
     tier = cast("TierUpdate | None", row[_ROW_TIER])
     if tier is not None:
         target.sent_tiered_through, target.sent_guard = tier.tiered_through, tier.guard

@@ -234,3 +234,16 @@ def test_a_diverging_follower_gets_no_high_watermark_without_the_divergence() ->
     rows = follower.turn(HIGH_WATERMARK_DELAY_MS / 1000)
     assert rows is not None
     assert rows[0].diverging == (1, 1)
+
+
+def test_a_follower_gets_the_high_watermark_after_it_has_truncated() -> None:
+    leader = Leader(1, in_sync=False)
+    leader.write(0)
+    follower = Follower(leader)
+    follower.ends[0] = 3
+    follower.fetch()
+    assert follower.rows[0].diverging == (1, 1)
+    follower.ends[0] = 1
+    follower.fetch()
+    rows = follower.turn(MAX_WAIT_MS / 1000)
+    assert {index: row.high_watermark for index, row in rows.items()} == {0: 1}
