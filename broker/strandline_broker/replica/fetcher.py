@@ -304,6 +304,8 @@ class LeaderFetcher:
         followed = _Followed(
             partition, epoch, Backoff(self._rng, first_s=_FIRST_DELAY_S, cap_s=self._settings.backoff_s)
         )
+        if followed.key not in self._followed:
+            self._session.reset_if_known(followed.key)
         self._followed[followed.key] = followed
         self._bootstraps.cancel(followed.key)
         self._dropped.pop(followed.key, None)
@@ -814,6 +816,14 @@ class FollowerSession:
         self._epoch = _INITIAL_EPOCH
         self._sent.clear()
 
+    def reset_if_known(self, key: FetchKey) -> None:
+        """Reset the session if it still has a partition that was dropped and is now followed again.
+
+        The leader sends each offset only once per session, and the partition has forgotten or ignored what was sent.
+        """
+        if key in self._sent:
+            self.reset()
+
     def repeat(self, key: FetchKey) -> None:
         """Name a partition in the next request even if its entry is unchanged, so that the leader reads it at once."""
         if key in self._sent:
@@ -846,7 +856,8 @@ class FollowerSession:
             self.reset()
         elif session_id != self._id or self._epoch == _INITIAL_EPOCH:
             self._id = session_id
-            self._epoch = 1
+            if self._sent:  # otherwise the session was reset while the request was in flight
+                self._epoch = 1
         else:
             self._epoch = 1 if self._epoch == _MAX_EPOCH else self._epoch + 1
 
