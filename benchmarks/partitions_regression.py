@@ -26,8 +26,7 @@ from benchmarks.experiments import partitions
 from benchmarks.kafka_jars import REPOSITORY
 
 _TOPICS = [f"events-{number}" for number in range(10_000 // partitions.PER_TOPIC)]
-_NEW_TOPIC_PAIRS = 5
-_IDLE_S = 5
+_NEW_TOPIC_PAIRS = 15
 _VICTIM = 0
 
 _Clusters = Sequence[StrandlineCluster]
@@ -39,13 +38,12 @@ def _order(number: int) -> tuple[int, int]:
     return (1, 0) if number % 2 else (0, 1)
 
 
-def _new_topics(clusters: _Clusters, number: int) -> _Pair:
-    pair = {}
-    for side in _order(number):
-        idle = partitions.idle_cpu(clusters[side], _IDLE_S)
-        pair[side] = partitions.new_topics_cpu(clusters[side], f"new-{number}", idle)
-        pair[side]["idle_percent"] = 100 * idle.total
-    return pair
+def _compare_new_topics(clusters: _Clusters, commit: str) -> None:
+    """Periodic work makes the idle CPU of a few seconds vary by half, so one long measurement serves all pairs."""
+    idle = partitions.idle_cpu(clusters, partitions.IDLE_S)
+    _report([{side: {"idle_percent": 100 * rate.total} for side, rate in enumerate(idle)}], commit)
+    costs = (partitions.new_topics_cpu(clusters, f"new-{number}", idle) for number in range(_NEW_TOPIC_PAIRS))
+    _report([dict(enumerate(pair)) for pair in costs], commit)
 
 
 def _failovers(clusters: _Clusters, writers: Sequence[partitions.Writer], number: int) -> _Pair:
@@ -109,7 +107,7 @@ def main(arguments: Sequence[str]) -> None:
             clusters.append(cluster)
         writers = [partitions.Writer(cluster, _TOPICS) for cluster in clusters]
         _prepare(clusters, writers)
-        _report([_new_topics(clusters, number) for number in range(_NEW_TOPIC_PAIRS)], options.commit)
+        _compare_new_topics(clusters, options.commit)
         pairs = []
         for number in range(options.failovers):
             if number:

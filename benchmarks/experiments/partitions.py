@@ -22,7 +22,7 @@ from strandline_broker.tasks import MAX_FIRST_DELAY_S
 PER_TOPIC = 10
 NEW_TOPICS = 30
 _SIZES = {System(f"{size:,} partitions"): size for size in (100, 10_000)}
-_IDLE_S = 30
+IDLE_S = 30
 _TOPICS_AT_ONCE = 100
 _RETRY_S = 0.02
 _SETTLED_S = 3.0
@@ -63,8 +63,8 @@ def measure(system: System, workspace: Workspace) -> Values:
         writer = Writer(cluster, names)
         writer.write()
         settle(cluster)
-        idle = idle_cpu(cluster, workspace.scaled(_IDLE_S))
-        new = new_topics_cpu(cluster, "new", idle)
+        (idle,) = idle_cpu([cluster], workspace.scaled(IDLE_S))
+        (new,) = new_topics_cpu([cluster], "new", [idle])
         failovers = [_kill(cluster, writer, broker) for broker in range(BROKERS)]
         began = time.monotonic()
         cluster.restart()
@@ -174,25 +174,30 @@ def settle(cluster: StrandlineCluster) -> None:
     raise LoadError(f"processes are still busy after {_TIMEOUT_S} s")
 
 
-def idle_cpu(cluster: StrandlineCluster, seconds: int) -> _Cpu:
-    """Return the CPU seconds per second without any client."""
-    before = _cpu(cluster)
+def idle_cpu(clusters: Sequence[StrandlineCluster], seconds: int) -> list[_Cpu]:
+    """Return each cluster's CPU seconds per second without any client."""
+    before = list(map(_cpu, clusters))
     time.sleep(seconds)
-    used = _since(before, _cpu(cluster))
-    return _Cpu(tuple(one / used.at for one in used.brokers), used.controller / used.at, 1.0)
+    return [
+        _Cpu(tuple(one / used.at for one in used.brokers), used.controller / used.at, 1.0)
+        for used in map(_since, before, map(_cpu, clusters))
+    ]
 
 
-def new_topics_cpu(cluster: StrandlineCluster, prefix: str, idle: _Cpu) -> Values:
-    """Return the CPU cost of a new topic, without the `idle` CPU."""
-    before = _cpu(cluster)
+def new_topics_cpu(clusters: Sequence[StrandlineCluster], prefix: str, idle: Sequence[_Cpu]) -> list[Values]:
+    """Return each cluster's CPU cost of a new topic, without its `idle` CPU. The clusters alternate in going first."""
+    before = list(map(_cpu, clusters))
     for number in range(NEW_TOPICS):
-        _create(cluster, [f"{prefix}-{number}"], 1)
+        for cluster in reversed(clusters) if number % 2 else clusters:
+            _create(cluster, [f"{prefix}-{number}"], 1)
     time.sleep(_SETTLED_S)  # Status updates and first fetches are part of the cost.
-    new = _since(before, _cpu(cluster))
-    return {
-        "new_topic_ms": 1000 * (new.total - idle.total * new.at) / NEW_TOPICS,
-        "new_topic_controller_ms": 1000 * (new.controller - idle.controller * new.at) / NEW_TOPICS,
-    }
+    return [
+        {
+            "new_topic_ms": 1000 * (new.total - rate.total * new.at) / NEW_TOPICS,
+            "new_topic_controller_ms": 1000 * (new.controller - rate.controller * new.at) / NEW_TOPICS,
+        }
+        for new, rate in zip(map(_since, before, map(_cpu, clusters)), idle, strict=True)
+    ]
 
 
 def _since(before: _Cpu, now: _Cpu) -> _Cpu:
@@ -231,7 +236,7 @@ EXPERIMENT = Experiment(
     title="Many partitions",
     method=(
         "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for "
-        f"{_IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU, "
+        f"{IDLE_S} s. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU, "
         "and is omitted if that difference is negative. "
         "Every measurement waits for the brokers' first retention check, which syncs all changed logs. "
         "Each broker is killed once and restarted immediately. A failover or restart ends when a client has written to "
