@@ -6,15 +6,18 @@ import random
 from dataclasses import replace
 
 from tests.harness.in_process import eventually, run, until
-from tests.harness.mirrors import SHOP, SPEC, pair, site
+from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site, site_of
+from tests.harness.tenants import account, tenant_site
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import CLUSTER
+from strandline_broker.cluster.model import CLUSTER, USER
 from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands.topic_copy import copy_topic
+from strandline_cli.mirror import rules
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.plan import make_plan
+from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
@@ -243,3 +246,60 @@ def test_a_topic_copy_in_the_target_does_not_stop_the_mirror(tmp_path):
             assert ([topic.name for topic in status.topics], status.all_problems()) == (["shop.orders"], [])
 
     run(scenario())
+
+
+def test_access_that_a_user_declares_ends_with_the_declaration(tmp_path):
+    async def scenario():
+        authorization = {"type": "simple", "superUsers": ["User:ANONYMOUS"]}
+        async with (
+            tenant_site(tmp_path, "shop", "billing", authorization=authorization) as target,
+            site(tmp_path, "source", target.machines.network) as source,
+        ):
+            early, late, guest = account("shop", "early"), account("shop", "late"), account("billing")
+            await authorize(source)
+            await source.create("shop.orders")
+            await create(source, *(rule("shop.orders", name) for name in (early, late, guest, "undeclared")))
+            await create(source, rule("shop.orders", guest)._replace(operation=Operation.DESCRIBE))
+            target.user("shop", "early")
+            await target.settle()
+            both = Pair(source, site_of(target, target.node))
+            await both.start(ACLS)
+            await both.copied(0)
+            assert both.copier.status().acls == 5
+
+            # These declarations arrive after the copies, and while the source is lost.
+            await source.crash()
+            target.user("shop", "late")
+            target.user("billing")
+            target.topic("shop", "shop.orders", sharedWith=["billing"])
+            await both.start(replace(ACLS, promote=(Selector("shop.orders", force=True),)))
+            await target.settle(6)
+            await both.kill()
+            assert all(target.may(name, "Read", "shop.orders") for name in (early, late, guest))
+
+            target.delete(USER, "shop", "early")
+            target.user("shop", "late", serviceAccountName="late")
+            target.topic("shop", "shop.orders")
+            await target.settle()
+            assert [
+                name for name in (early, late, guest) if target.may(name, "Describe", "shop.orders")
+            ] == []
+            assert target.may("undeclared", "Read", "shop.orders")
+
+    run(scenario())
+
+
+def test_only_an_allow_rule_that_grants_no_more_than_a_declared_one_is_covered():
+    declared = rule("shop.", "alice")
+    covered = {declared, rule("shop.a", "alice")._replace(operation=Operation.DESCRIBE, host="10.0.0.1")}
+    deny = rule("shop.a", "alice", Permission.DENY)
+    others = {
+        deny,
+        rule("*", "alice"),
+        rule("shop.", "bob"),
+        declared._replace(operation=Operation.ALL),
+        declared._replace(resource_type=ResourceType.GROUP),
+    }
+    assert rules.covered_rules(covered | others, {declared, deny}) == covered
+    assert not rules.covered_rules({declared}, {declared._replace(host="10.0.0.1")})
+    assert not rules.covered_rules({declared}, {declared._replace(permission=Permission.DENY)})

@@ -22,6 +22,9 @@ CUT_OVER_GROUP: Final = "cut-over"
 """Has the offsets at which topics were promoted. A copy back to the source starts there."""
 PROMOTIONS_GROUP: Final = "cut-over.state"
 """Has requests for promotions, and the last checkpoint of each promoted partition."""
+ACLS_OF_USERS: Final = "strandline.io/users"
+ACLS_OF_CLIENTS: Final = "strandline.io/clients"
+"""Principal filters of DescribeAcls that select ACLs by their source. Unlike every principal, they have no colon."""
 _CHECKPOINT_SUFFIX: Final = ".mirror"
 
 

@@ -1,10 +1,14 @@
-"""Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested."""
+"""Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested.
+
+An Allow rule has no copy while a User of the target declares that access, because the copy would outlive the declaration.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
 
+from strandline_broker.cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import (
     ANY,
@@ -38,9 +42,9 @@ _EVERYTHING: Final = {
 }
 
 
-async def describe_acls(cluster: Cluster) -> set[AclRule] | None:
-    """Return all ACLs, or None if the cluster has no authorization. Raises RequestError."""
-    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _EVERYTHING)
+async def describe_acls(cluster: Cluster, principal: str | None = None) -> set[AclRule] | None:
+    """Return the ACLs that match a principal filter, or None if the cluster has no authorization. Raises RequestError."""
+    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _EVERYTHING | {"principal_filter": principal})
     if response.error_code == ErrorCode.SECURITY_DISABLED:
         return None
     check(cluster.side, response)
@@ -82,12 +86,23 @@ class Acls:
         if not mirror.spec.acls:
             self.count = None
             return None
+        # Without a mirrored topic, the target may be the wrong cluster.
+        if write and any(topic.partitions for topic in mirror.topics.values()):
+            await self._hand_over()
         # A topic that is found later may be newer than the rules that this pass reads.
         topics = [topic for topic in mirror.topics.values() if topic.origin]
         problem = await self._copy(topics, write=write)
         for topic in topics:
             topic.has_acls = problem is None
         return problem
+
+    async def _hand_over(self) -> None:
+        """Delete the copies whose access a User has declared since. That changes no access, so it needs no source."""
+        target, spec = self._mirror.target, self._mirror.spec
+        if declared := await describe_acls(target, ACLS_OF_USERS):
+            covered = rules.covered_rules(await describe_acls(target, ACLS_OF_CLIENTS) or (), declared)
+            copies = [rule for rule in covered if rule in rules.narrow(rule, spec)]
+            await self._delete(copies, "a User declares")
 
     async def _copy(self, topics: list[Topic], *, write: bool) -> Problem | None:
         mirror, spec = self._mirror, self._mirror.spec
@@ -101,6 +116,8 @@ class Acls:
         if ours is None or theirs is None:
             self.count = 0
             return None
+        declared = await describe_acls(mirror.target, ACLS_OF_USERS) if wanted - ours else None
+        ours |= rules.covered_rules(wanted - ours, declared or ())
         # A user may fence the source as soon as a promotion is requested, so the requests are read after the rules.
         await self._read_requests()
         if any(
@@ -120,8 +137,9 @@ class Acls:
             # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
             await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
-            await self._delete([rule for rule in surplus if rule.permission is Permission.ALLOW])
-            await self._delete([rule for rule in surplus if rule.permission is Permission.DENY])
+            for permission in (Permission.ALLOW, Permission.DENY):
+                deleted = [rule for rule in surplus if rule.permission is permission]
+                self._of_users |= await self._delete(deleted, "the source does not have")
             ours |= missing
         self.count = len(wanted & ours)
         return self._check_frozen(wanted - ours - missing)
@@ -186,9 +204,11 @@ class Acls:
             check(Side.TARGET, result)
         logger.info("created %d ACLs", len(created))
 
-    async def _delete(self, deleted: list[AclRule]) -> None:
+    async def _delete(self, deleted: list[AclRule], why: str) -> set[AclRule]:
+        """Delete rules of Kafka clients, and return those that still apply because a User declares them."""
+        kept: set[AclRule] = set()
         if not deleted:
-            return
+            return kept
         deleted.sort()
         filters = [
             {
@@ -207,10 +227,11 @@ class Acls:
             check(Side.TARGET, result)
             for match in result.matching_acls:
                 if match.error_code == ErrorCode.POLICY_VIOLATION:
-                    self._of_users.add(rule)
+                    kept.add(rule)
                 else:
                     check(Side.TARGET, match)
-                    logger.info("deleted the ACL %s, which the source does not have", rule)
+                    logger.info("deleted the ACL %s, which %s", rule, why)
+        return kept
 
     async def _send(self, api: ApiKey, body: dict[str, Any]) -> Any:
         return await self._mirror.target.send(api, body, None, calls.ADMIN_TIMEOUT_S)

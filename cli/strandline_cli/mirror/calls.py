@@ -17,6 +17,7 @@ from strandline_cli.mirror.rules import Setting
 T = TypeVar("T")
 EARLIEST: Final = -2
 LATEST: Final = -1
+MAX_OFFSET: Final = (1 << 63) - 1
 ADMIN_TIMEOUT_MS: Final = 20_000
 ADMIN_TIMEOUT_S: Final = 30.0
 _FETCH_TIMEOUT_S: Final = 30.0
@@ -66,7 +67,10 @@ def rows_of(topics: Iterable[Any]) -> dict[Key, Any]:
 async def list_offsets(
     cluster: Cluster, keys: Iterable[Key], which: int, *, committed: bool = False
 ) -> dict[Key, int | RequestError]:
-    """Return the `EARLIEST` or `LATEST` offset of each partition, or its error. This function does not raise."""
+    """Return each partition's offset or error. This function does not raise.
+
+    `which` is `EARLIEST`, `LATEST` or a time. The offset for a time is `MAX_OFFSET` if all records are older.
+    """
     found: dict[Key, int | RequestError] = {}
 
     async def request(entry: tuple[int, list[Key]]) -> None:
@@ -84,6 +88,8 @@ async def list_offsets(
             row = rows.get(key)
             if row is not None and row.error_code:
                 found[key] = error_of(cluster.side, row)
+            elif row is not None and row.offset < 0 <= which:
+                found[key] = MAX_OFFSET
             elif row is None or row.offset < 0:
                 found[key] = RequestError(cluster.side, "the leader reports no offset")
             else:

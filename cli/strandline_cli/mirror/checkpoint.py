@@ -37,6 +37,10 @@ class Checkpoint(NamedTuple):
     saved_ms: int | None = None
     cut: int | None = None
     """The end of a topic copy."""
+    expired_below: int | None = None
+    """The source's own settings explain why the target has no records below this offset."""
+    missing_below: int | None = None
+    """Set while the source retains records below this offset that the target has deleted."""
     problem: Problem | None = None
     """Why the partition is stalled."""
     request: Selector | None = None

@@ -39,6 +39,7 @@ _RETRY_S: Final = 1.0
 _OFFSETS_S: Final = 2.0
 _GROUPS_S: Final = 5.0
 _ACLS_S: Final = 5.0
+_RETENTION_S: Final = 10.0
 _NOT_RUNNING_MS: Final = 120_000
 _SUBJECTS: Final = {"acls": "ACLs", "log start": "deleting records", "promotions": "group cut-over.state"}
 
@@ -107,6 +108,7 @@ class Copier:
             ("source ends", self._watch_source, _OFFSETS_S),
             ("target ends", lambda: offsets.watch_target(mirror), _SURVEY_S),
             ("log start", lambda: offsets.follow_log_start(mirror, mirror.following()), _SURVEY_S),
+            ("retention", self._compare_log_starts, _RETENTION_S),
             ("checkpoints", lambda: offsets.save_checkpoints(mirror), _OFFSETS_S),
             ("groups", lambda: self.groups.copy(mirror.following()), _GROUPS_S),
             ("acls", self._acls.copy, _ACLS_S),
@@ -136,6 +138,7 @@ class Copier:
             if mirror.problem("source") is None:
                 await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
                 await self._attempt("acls", lambda: self._acls.copy(write=False))
+                await self._compare_log_starts()
                 await self._watch_source()
             for partition in partitions:
                 # One reading cannot show that the source is idle, so the running copier's observation counts.
@@ -216,6 +219,10 @@ class Copier:
     async def _maintain_topics(self) -> None:
         await self.topics.load()
         await self.topics.maintain()
+
+    async def _compare_log_starts(self) -> None:
+        # The other steps report an unavailable cluster, and a promotion compares again.
+        await offsets.compare_log_starts(self.mirror, self.mirror.following())
 
     async def _watch_source(self) -> None:
         # The other steps report failures. After a promotion, the source may be gone.

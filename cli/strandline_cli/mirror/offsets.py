@@ -7,7 +7,7 @@ from typing import Final
 
 from strandline_broker.cluster.mirroring import checkpoint_group
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls
+from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import by_topic
 from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.state import Mirror, Partition, Topic
@@ -79,6 +79,41 @@ def _wanted_start(partition: Partition) -> int:
     return min(partition.deleted_below, partition.copied or 0)
 
 
+async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[RequestError]:
+    """Find the partitions whose target has deleted records that the source retains. Return the failures."""
+    if mirror.spec.copy is not None:
+        return []
+    existing = {topic: topic.existing for topic in topics if topic.source and topic.source_settings}
+    keys = [partition.key for partitions in existing.values() for partition in partitions]
+    # The target is read first. Otherwise, it could follow a later deletion in the source.
+    starts = await calls.list_offsets(mirror.target, keys, calls.EARLIEST)
+    failures = [start for start in starts.values() if isinstance(start, RequestError)]
+
+    async def compare(topic: Topic) -> None:
+        moved = {
+            partition: start
+            for partition in existing[topic]
+            if isinstance(start := starts[partition.key], int)
+            and (start > (partition.state.expired_below or 0) or partition.state.missing_below is not None)
+        }
+        source = topic.settings
+        target = {name: setting.value for name, setting in (topic.target_settings or {}).items()}
+        since_ms = rules.retained_since_ms(source, mirror.clock.now_ms())
+        retained = await calls.list_offsets(
+            mirror.source,
+            [partition.source_key for partition in moved],
+            calls.EARLIEST if since_ms is None else since_ms,
+        )
+        for partition, start in moved.items():
+            if isinstance(first := retained[partition.source_key], RequestError):
+                failures.append(first)
+            elif topic.source and not topic.promoted:
+                partition.state = rules.judge_log_start(partition.state, start, first, source, target)
+
+    await calls.for_each(existing, compare)
+    return failures
+
+
 async def save_checkpoints(mirror: Mirror) -> None:
     """Commit the checkpoints that have changed. The others are committed every minute, so they never expire."""
     now_ms = mirror.clock.now_ms()
@@ -87,7 +122,15 @@ async def save_checkpoints(mirror: Mirror) -> None:
         saved, state = partition.saved, partition.state
         if saved is None or not 0 <= now_ms - (saved.saved_ms or 0) < _IDLE_SAVE_MS:
             return True
-        fields = ("offset", "source_end", "first_offset", "epoch", "problem")
+        fields = (
+            "offset",
+            "source_end",
+            "first_offset",
+            "epoch",
+            "problem",
+            "expired_below",
+            "missing_below",
+        )
         has_lost_source = partition.tracked.problem is not None and saved.observed_ms != state.observed_ms
         return has_lost_source or any(getattr(saved, name) != getattr(state, name) for name in fields)
 

@@ -16,7 +16,7 @@ from strandline_broker.cluster.mirroring import (
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import AclRule, Operation, Permission
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror import calls, offsets, rules
 from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, describe_acls
 from strandline_cli.mirror.cluster import Cluster, Key
 from strandline_cli.mirror.copier import Copier
@@ -117,6 +117,8 @@ async def make_plan(copier: Copier) -> Plan:
             )
         )
     await _check_topics(copier, plan)
+    with _noting(plan, "log start offsets"):
+        await _check_log_starts(copier, plan)
     await _check_groups(copier, plan)
     if mirror.spec.acls:
         with _noting(plan, "ACLs"):
@@ -178,6 +180,17 @@ async def _check_topics(copier: Copier, plan: Plan) -> None:
                 await calls.create_topic(
                     target, topic.name, topic.partitions, topic.settings, validate_only=True
                 )
+
+
+async def _check_log_starts(copier: Copier, plan: Plan) -> None:
+    topics = list(copier.mirror.following())
+    failures = await offsets.compare_log_starts(copier.mirror, topics)
+    found = (
+        rules.deleted_in_target(entry.name, entry.state) for topic in topics for entry in topic.partitions
+    )
+    plan.problems += filter(None, found)
+    if failures:
+        raise failures[0]
 
 
 async def _check_groups(copier: Copier, plan: Plan) -> None:

@@ -19,6 +19,7 @@ from strandline_cli.mirror.status import (
 
 _NOT_STALLED: Final = (
     *UNAVAILABLE,
+    Reason.DELETED_IN_TARGET,
     Reason.SETTINGS_DIFFER,
     Reason.GROUPS_NOT_COPIED,
     Reason.PROMOTION_NOT_APPLIED,
@@ -90,6 +91,7 @@ def _partition_status(partition: Partition, now: float, *, ignore_deleted: bool 
     if ignore_deleted and partition.source_stable == copied:
         is_open = False
     problem = None if partition.is_complete else partition.state.problem or partition.tracked.lasting(now)
+    problem = problem or rules.deleted_in_target(partition.name, partition.state)
     return _status(partition.index, partition.state, copied, stable if is_open else None, problem)
 
 
@@ -119,6 +121,8 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
     if not any(final.final for final in finals.values()):
         # A user has set `mirror.promoted`, so nothing has waited for the lag.
         given_up = list(rules.losses(topic.name, (entry for entry in partitions if entry.lag)))
+    deleted = (rules.deleted_in_target(partition.name, final) for partition, final in finals.items())
+    given_up += [rules.without_advice(problem) for problem in deleted if problem]
     if (
         forced
         and mirror.spec.groups

@@ -210,7 +210,8 @@ class Promotions:
             return None
         self._topics.rediscover(Side.SOURCE)
         await self._topics.survey(mirror.source)
-        if failures := await offsets.watch_source(mirror, topics):
+        failures = await offsets.compare_log_starts(mirror, topics)
+        if failures := failures or await offsets.watch_source(mirror, topics):
             raise failures[0]
         # The survey may have found another topic or partition, and the user may have cancelled the request.
         await self.read_requests()

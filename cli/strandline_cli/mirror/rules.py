@@ -5,13 +5,22 @@ The target is never truncated, so every doubt about the source's history ends in
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
 from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 from strandline_broker.errors import DecodeError
-from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, Permission, ResourceType
+from strandline_broker.security.acl import (
+    IMPLIED_BY,
+    WILDCARD,
+    AclRule,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
@@ -24,6 +33,8 @@ QUIET_S: Final = 10.0
 """A guarded promotion waits until the source has received nothing for this long."""
 COPY_AGAIN: Final = "delete the topic in the target to copy it again, or promote it with force"
 CHANGED_HISTORY: Final = (Reason.DIVERGED, Reason.SOURCE_TRUNCATED)
+_CLOCK_SKEW_MS: Final = 300_000
+"""How far the clock of the target's brokers may be ahead of the copier's."""
 
 # -- settings -----------------------------------------------------------------------------------------------------------
 
@@ -303,6 +314,51 @@ def check_retention(name: str, position: int, stored: Checkpoint, available_from
     )
 
 
+def retained_since_ms(settings: Mapping[str, str], now_ms: int) -> int | None:
+    """Return the oldest timestamp that `retention.ms` certainly keeps, or None if it keeps all."""
+    age_ms = _retention_limit(settings, "retention.ms")
+    return None if age_ms > now_ms else now_ms - int(age_ms) + _CLOCK_SKEW_MS
+
+
+def _retention_limit(settings: Mapping[str, str], name: str) -> float:
+    value = settings.get(name, "")
+    return int(value) if value.isdigit() and "delete" in settings.get("cleanup.policy", "") else math.inf
+
+
+def judge_log_start(
+    stored: Checkpoint, start: int, retained_from: int, source: Mapping[str, str], target: Mapping[str, str]
+) -> Checkpoint:
+    """Return the checkpoint for a target whose log begins at `start`. `source` and `target` are the topic's settings.
+
+    `retained_from` is the source's first record that has not expired by time. Offsets do not show whether a size limit or
+    compaction has removed later ones, so these explain a deletion unless the target's retention is shorter.
+    """
+    expired_below = stored.expired_below or 0
+    if max(retained_from, expired_below) < start:
+        is_sized = _retention_limit(source, "retention.bytes") < math.inf
+        is_compacted = "compact" in source.get("cleanup.policy", "")
+        keeps_less = any(
+            _retention_limit(target, name) < _retention_limit(source, name)
+            for name in ("retention.ms", "retention.bytes")
+        )
+        if keeps_less or not (is_sized or is_compacted):
+            return stored._replace(missing_below=start)
+        if retained_from < (stored.missing_below or 0):
+            return stored  # corrected settings bring no record back
+    return stored._replace(expired_below=max(expired_below, start), missing_below=None)
+
+
+def deleted_in_target(name: str, stored: Checkpoint) -> Problem | None:
+    """Return a problem if the target has deleted records that the source retains."""
+    if stored.missing_below is None:
+        return None
+    return Problem(
+        Reason.DELETED_IN_TARGET,
+        f"{name}: the target has deleted records below offset {stored.missing_below} that the source retains; correct "
+        f"the target's retention or its tenant's limit and {COPY_AGAIN}",
+    )
+
+
 # -- promotion ----------------------------------------------------------------------------------------------------------
 
 
@@ -349,6 +405,13 @@ def losses(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
             lag = f"{partition.lag}{missing if partition.lag else ''}"
             yield f"{name}: the lag was {lag} at {time}; later records are unknown"
         yield from aborted(topic, [partition])
+        if partition.problem is not None and partition.problem.reason is Reason.DELETED_IN_TARGET:
+            yield without_advice(partition.problem)
+
+
+def without_advice(problem: Problem) -> str:
+    """Return the part of a problem's message that says what has happened."""
+    return problem.message.partition(";")[0]
 
 
 def aborted(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
@@ -390,6 +453,25 @@ def surplus_rules(
 ) -> set[AclRule]:
     """Return the target's rules within the selection that the source lacks, except those of the copier's own user."""
     return {rule for rule in ours - wanted if rule in narrow(rule, spec) and rule.principal != f"User:{user}"}
+
+
+def covered_rules(candidates: Iterable[AclRule], declared: Iterable[AclRule]) -> set[AclRule]:
+    """Return the Allow rules among `candidates` that allow no more than one of the `declared` rules does."""
+    allowing: dict[tuple[str, ResourceType], list[AclRule]] = {}
+    for rule in declared:
+        if rule.permission is Permission.ALLOW:
+            allowing.setdefault((rule.principal, rule.resource_type), []).append(rule)
+    return {
+        rule
+        for rule in candidates
+        if rule.permission is Permission.ALLOW
+        and any(
+            wide.operation in (Operation.ALL, rule.operation, *IMPLIED_BY.get(rule.operation, ()))
+            and wide.host in (WILDCARD, rule.host)
+            and _covers(pattern_of(wide), pattern_of(rule))
+            for wide in allowing.get((rule.principal, rule.resource_type), ())
+        )
+    }
 
 
 def pattern_of(rule: AclRule) -> Selector:

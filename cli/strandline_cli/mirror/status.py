@@ -20,6 +20,8 @@ class Reason(StrEnum):
     TOMBSTONES_MAY_BE_MISSING = "TombstonesMayBeMissing"
     OLD_MESSAGE_FORMAT = "OldMessageFormat"
     TARGET_EXISTS = "TargetExists"
+    # The copy continues, but only `force` promotes it.
+    DELETED_IN_TARGET = "DeletedInTarget"
     # The copier retries.
     SOURCE_UNAVAILABLE = "SourceUnavailable"
     TARGET_UNAVAILABLE = "TargetUnavailable"

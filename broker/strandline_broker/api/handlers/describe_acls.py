@@ -1,6 +1,7 @@
 """DescribeAcls (key 29), versions 1-3.
 
-Differences from Kafka: the response includes the ACLs that User resources declare.
+Differences from Kafka: the response includes the ACLs that User resources declare. The principal filter
+`strandline.io/users` selects these, and `strandline.io/clients` those that Kafka clients created.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
 """
@@ -12,6 +13,8 @@ from typing import Any
 
 from strandline_broker.api.authorization import DESCRIBE_CLUSTER
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
+from strandline_broker.cluster.model import CREATED_BY_KAFKA_ADMIN
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.acl import (
     ANY,
@@ -38,7 +41,12 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "resources": []}
     found: dict[tuple[int, str, int], list[dict[str, Any]]] = {}
-    rules = {rule for part in broker.view.access_rules() or () for rule in part.rules}
+    parts = list(broker.view.access_rules() or ())
+    if wanted.principal in (ACLS_OF_USERS, ACLS_OF_CLIENTS):
+        of_clients = wanted.principal == ACLS_OF_CLIENTS
+        parts = [part for part in parts if (part.managed_by == CREATED_BY_KAFKA_ADMIN) == of_clients]
+        wanted = wanted._replace(principal=None)
+    rules = {rule for part in parts for rule in part.rules}
     for rule in sorted(rule for rule in rules if wanted.matches(rule)):
         resource = (rule.resource_type, rule.resource_name, rule.pattern_type)
         found.setdefault(resource, []).append(entry_of(rule))
