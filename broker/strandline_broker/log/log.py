@@ -1297,7 +1297,8 @@ class Log:
 
         def done() -> None:
             self._adopt_start(offset)
-            if self.tier is None and self.epochs.dirty:
+            # On a full disk, the sync could fail before the deletion has freed any space, and take the log offline.
+            if self.tier is None and self.epochs.dirty and not self.pause_count:
                 self.sync_soon()  # after a crash, `restore_tier` would take stale epochs for offloaded records
             if then is not None:
                 then()

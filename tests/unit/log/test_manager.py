@@ -19,6 +19,7 @@ from strandline_broker.log.checkpoints import (
     decode_partition_metadata,
     encode_offsets,
     encode_partition_metadata,
+    encode_single_offset,
     read_offsets,
 )
 from strandline_broker.log.checksums import verified
@@ -603,3 +604,22 @@ def test_appends_stay_paused_until_the_last_overlapping_pause_ends(disk: Failing
             append(log, make_batch())
     append(log, make_batch())
     assert logs.close()
+
+
+def test_a_deletion_on_a_full_disk_leaves_the_log_online() -> None:
+    def sync(log: Log) -> None:
+        with suppress(DiskError):
+            log.sync()
+
+    disk = SimDisk()
+    logs = manager(disk)
+    log = logs.open_or_create("topic", 0, T1, LogConfig())
+    append(log, make_batch())
+    log.sync()
+    log.request_sync = sync
+    # Only the new log start fits.
+    disk.capacity -= disk.free_bytes() - len(encode_single_offset(1))
+    with logs.appends_paused():
+        log.advance_start(1)
+    assert (log.start_offset, log.failed) == (1, "")
+    assert log.wants_sync, "the next sweep writes the leader epochs"
