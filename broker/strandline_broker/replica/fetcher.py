@@ -304,8 +304,7 @@ class LeaderFetcher:
         followed = _Followed(
             partition, epoch, Backoff(self._rng, first_s=_FIRST_DELAY_S, cap_s=self._settings.backoff_s)
         )
-        if followed.key not in self._followed:
-            self._session.reset_if_known(followed.key)
+        self._session.reset_if_known(followed.key)
         self._followed[followed.key] = followed
         self._bootstraps.cancel(followed.key)
         self._dropped.pop(followed.key, None)
@@ -817,7 +816,7 @@ class FollowerSession:
         self._sent.clear()
 
     def reset_if_known(self, key: FetchKey) -> None:
-        """Reset the session if it still has a partition that was dropped and is now followed again.
+        """Reset the session if it has a partition that is now followed again, or in a new epoch.
 
         The leader sends each offset only once per session, and the partition has forgotten or ignored what was sent.
         """

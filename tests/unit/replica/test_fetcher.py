@@ -271,20 +271,22 @@ def test_only_a_high_watermark_within_a_healthy_log_leaves_the_fetch_entry_uncha
     scenario(test)
 
 
+@pytest.mark.parametrize("epoch", [3, 4])
 @pytest.mark.parametrize("rounds", [1, 2, 3])
-def test_a_partition_that_is_followed_again_gets_a_new_session(rounds: int) -> None:
+def test_a_partition_that_is_followed_again_gets_a_new_session(rounds: int, epoch: int) -> None:
     async def test(bench: Bench) -> None:
         bench.follow(3)
         for count in range(1, rounds):
             await bench.leader.asked(count)
             bench.leader.answer()
         await bench.leader.asked(rounds)
-        bench.fetcher.unfollow((TOPIC_ID, 0))
-        bench.follow(3)
+        if epoch == 3:
+            bench.fetcher.unfollow((TOPIC_ID, 0))
+        bench.follow(epoch)
         bench.leader.answer(bench.row(records(0, 3, b"a")))
         again = await bench.leader.asked(rounds + 1)
         assert (again.session_id, again.session_epoch) == (77, 0), "the leader would not repeat its last row"
-        assert entry(again) == (3, 0, -1)
+        assert entry(again) == (epoch, 0, -1)
         bench.leader.answer()
         assert (await bench.leader.asked(rounds + 2)).session_epoch == 1
 
