@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.in_process import run, until
+from tests.harness.replica import transactional
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -176,5 +177,23 @@ def test_a_broker_that_cannot_open_a_log_leads_only_without_an_alternative(tmp_p
             await until(lambda: len(three.isr()) == 2 and victim not in three.isr())
             assert await three.write(b"b") == [0]
             assert await three.read(await three.in_sync(2)) == [b"a", b"b"]
+
+    run(scenario())
+
+
+def test_a_reopened_follower_keeps_its_last_stable_offset(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3)
+            leader = three.partition((await three.in_sync(3)).config.broker_id)
+            broker = three.brokers[(leader.leader_id + 1) % 3]
+            follower = broker.replicas.find(TOPIC, 0)
+            transactional.write(leader, [b"a"], (7, 0, 0))
+            transactional.end(leader, 7, 0, commit=True)
+            leader.log.sync_soon()
+            await until(lambda: follower.last_stable_offset == 2)
+            follower.log.fail("a test")
+            assert await broker.replicas.revive(follower, broker.clock.now_ms())
+            assert follower.last_stable_offset == 2, "nothing would wake a fetch that waits at a lower offset"
 
     run(scenario())

@@ -911,6 +911,7 @@ class ReplicaManager:
             partition.log.fail(f"ends at {partition.log.end_offset}, below {reported_end}")
             return False
         del self._reported_ends[key]
+        partition.log.producers.settle_transactions(partition.high_watermark)  # recovery has replayed markers
         self._watch_damage(partition.log)
         logger.info("%r is back in service, its log ends at %d", partition, partition.log.end_offset)
         return True

@@ -7,6 +7,7 @@ from typing import Any, cast
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, make_batch, read_all
+from tests.harness.replica import transactional
 from tests.harness.replica.support import lead_alone, state_of
 
 from strandline_broker.cluster.model import ReplicaRef
@@ -203,3 +204,33 @@ def test_leading_alone_again_keeps_open_transactions() -> None:
     lead_alone(again.partition, 2)
     again.end()
     assert again.stable == 2
+
+
+@pytest.mark.parametrize("continues", [False, True])
+@pytest.mark.parametrize("committed", [False, True])
+def test_a_replica_that_never_saw_the_deleted_start_of_a_transaction_returns_the_same_records(
+    continues: bool, committed: bool
+) -> None:
+    def visible(partition: Partition) -> list[bytes | None]:
+        return [
+            value for _, value in transactional.read_committed(partition.log, 1, partition.last_stable_offset)
+        ]
+
+    old, new = Replica().partition, Replica().partition
+    transactional.write(old, [b"deleted"], (PRODUCER, 0, 0))
+    transactional.write(old, [b"plain"])
+    if continues:
+        transactional.write(old, [b"open"], (PRODUCER, 0, 1))
+    old.raise_log_start(1)
+    new.resign(0, old.leader_epoch)
+    new.start_over(1)
+    new.append_from_leader(memoryview(old.read_for_follower(1, 1 << 20, min_one_batch=True).read()), NOW_MS)
+    new.learn_from_leader(old.high_watermark, 1)
+    assert (old.last_stable_offset, new.last_stable_offset) == (1, 2)
+    assert (visible(old), visible(new)) == ([], [b"plain"])
+
+    # Either replica may be the leader that writes the marker.
+    new.lead(ReplicaRef(0, 1), state_of((0, 1)), 1, 0.0)
+    for partition in (old, new):
+        transactional.end(partition, PRODUCER, 0, commit=committed)
+        assert visible(partition) == ([b"plain", b"open"] if continues and committed else [b"plain"])
