@@ -23,7 +23,9 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 from strandline_cli.client.admin import transactions
+from strandline_cli.client.admin.python_client import PythonAdmin
 from strandline_cli.client.admin.python_settings import translate
+from strandline_cli.client.connection import Target
 
 pytestmark = pytest.mark.long_running
 # Brokers apply these commands' changes a moment after the commands return.
@@ -110,6 +112,21 @@ def test_the_transactions_guide_aborts_a_transaction(reader: Reader) -> None:
     assert "pending" not in reader.admin("consume orders")
     assert "no transaction that can be aborted" in reader.admin("transactions abort checkout-1", status=1)
     assert 'did you mean "checkout-1"' in reader.admin("transactions abort checkout-2", status=1)
+
+
+def test_a_transaction_that_commits_first_is_not_reported_as_aborted(reader: Reader, monkeypatch) -> None:
+    def commit_before(function):
+        def wrapper(*args):
+            producer.commit_transaction(HANG_TIMEOUT_S)
+            return function(*args)
+
+        return wrapper
+
+    reader.admin("topics create raced")
+    with reader.transaction("racing", "raced") as producer:
+        monkeypatch.setattr(PythonAdmin, "send", commit_before(PythonAdmin.send))
+        monkeypatch.setattr(Target, "transactional_producer", commit_before(Target.transactional_producer))
+        assert "may have been committed" in reader.admin("transactions abort racing", status=1)
 
 
 def test_a_transaction_without_a_coordinator_is_aborted_in_its_partition(reader: Reader, monkeypatch) -> None:

@@ -226,9 +226,10 @@ def _abort_id(target: Target, name: str, *, yes: bool) -> None:
             f"this discards the transaction's records in {topics}, and its producer fails until it is restarted"
         )
         confirm("Abort the transaction?", yes=yes)
-        if queries.describe_transactions(admin, [name])[0].start_ms != found.start_ms:
+        if not queries.begin_abort(admin, found):
             raise click.ClickException(
-                f"the transaction of {name} has completed meanwhile; nothing was aborted"
+                f"the transaction of {name} has ended meanwhile, and may have been committed; "
+                "check its records and its producer"
             )
     queries.fence(target, found)
     click.echo(f"{printable(_name(found))} aborted")

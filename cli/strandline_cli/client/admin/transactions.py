@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from strandline_cli.client.admin.python_client import BrokerError, PythonAdmin
+from strandline_cli.client.admin.python_client import BrokerError, PythonAdmin, error_of
 from strandline_cli.client.connection import TIMEOUT_S, Target, explain, failed
 from strandline_cli.client.positions import Partition
 
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 _STATE_TOPIC: Final = "__transaction_state"
+_ABORTED_STATES: Final = ("PrepareAbort", "CompleteAbort")
+_RETRY_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,8 +129,34 @@ def has_offline_coordinator(admin: AdminClient) -> bool:
     return topic is not None and any(partition.leader < 0 for partition in topic.partitions.values())
 
 
+def begin_abort(admin: PythonAdmin, transaction: Transaction) -> bool:
+    """Make the coordinator abort a transaction. Return False if the transaction may have been committed instead.
+
+    The first InitProducerId aborts an open transaction, and the next one erases the outcome. A producer sends both, so
+    this function sends only the first, and then reads the outcome. Raises ClickException.
+    """
+    from kafka import errors
+    from kafka.protocol.producer.transaction import InitProducerIdRequest
+
+    name, deadline = transaction.transactional_id, time.monotonic() + TIMEOUT_S
+    error_code = 0
+    while True:
+        current = admin.call(lambda client: client.describe_transactions([name]))[name]
+        if current.transaction_start_time_ms != transaction.start_ms:
+            return False
+        if current.state.value != "Ongoing":
+            return current.state.value in _ABORTED_STATES
+        if error_code and (not errors.for_code(error_code).retriable or time.monotonic() >= deadline):
+            raise error_of(error_code, None, name)
+        request = InitProducerIdRequest(
+            transactional_id=name, transaction_timeout_ms=transaction.timeout_ms, max_version=2
+        )
+        error_code = admin.send(request, current.coordinator_id).error_code
+        time.sleep(_RETRY_S)
+
+
 def fence(target: Target, transaction: Transaction) -> None:
-    """Fence the producer of a transactional id, so that the coordinator aborts its transaction in all partitions."""
+    """Wait until an aborted transaction has ended in all partitions, and fence its producer permanently."""
     from confluent_kafka import KafkaException
 
     producer = target.transactional_producer(transaction.transactional_id, transaction.timeout_ms)
