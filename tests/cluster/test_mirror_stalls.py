@@ -9,9 +9,10 @@ from tests.harness.mirrors import SPEC, pair
 
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import AppendMirroredRequest
-from strandline_cli.mirror import calls, connections
+from strandline_cli.mirror import calls, connections, offsets
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.mirror.state import Mirror
 from strandline_cli.mirror.status import Reason, TopicState
 
 LOGIN = {"sasl.mechanism": "PLAIN", "sasl.username": "rotated", "sasl.password": "new"}
@@ -186,6 +187,43 @@ def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_
             await asyncio.sleep(3)
             assert reasons(both.copier.status())["shop.gone"] == [Reason.TOMBSTONES_MAY_BE_MISSING]
             assert await both.target.offset("shop.gone") == 1
+
+    run(scenario())
+
+
+def test_a_copier_that_dies_after_copying_a_longer_delete_retention_leaves_the_stall(tmp_path, monkeypatch):
+    settings = {"cleanup.policy": "compact", "segment.ms": "100", "delete.retention.ms": "1000"}
+    settings |= {"min.cleanable.dirty.ratio": "0"}
+    longer = {"delete.retention.ms": "86400000"}
+
+    async def scenario():
+        async with pair(tmp_path, log_cleaner_backoff_ms="500") as both:
+            source = both.source
+            await source.create(ORDERS, 1, settings)
+            await source.produce(ORDERS, b"value", key=b"key")
+            await both.start()
+            await both.copied(1)
+            await asyncio.sleep(2)
+            await both.kill()
+            await source.produce(ORDERS, None, key=b"key")
+            for number in range(5):
+                await asyncio.sleep(1)
+                await source.produce(ORDERS, b"value", key=b"%d" % number)
+            await eventually(partial(source.read, ORDERS), lambda records: records[0].offset == 2)
+            await source.retry(partial(calls.alter_settings, name=ORDERS, settings=longer))
+            await asyncio.sleep(1)
+
+            # This copier changes the settings, and dies before it fetches or commits its periodic checkpoint.
+            with monkeypatch.context() as patch:
+                patch.setattr(offsets, "save_checkpoints", lambda _: asyncio.sleep(0))
+                patch.setattr(Mirror, "may_append", lambda *_: False)
+                await both.start()
+                await eventually(
+                    partial(both.target.settings, ORDERS), lambda found: longer.items() <= found.items()
+                )
+            await both.start()
+            assert "shop.orders-0" in await both.problem(Reason.TOMBSTONES_MAY_BE_MISSING)
+            assert await both.target.offset(ORDERS) == 1
 
     run(scenario())
 

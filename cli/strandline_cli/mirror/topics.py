@@ -20,7 +20,7 @@ from strandline_broker.cluster.mirroring import (
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.checkpoint import Checkpoint
+from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
@@ -305,6 +305,9 @@ class Topics:
 
     async def _change_settings(self, topic: Topic, changes: Mapping[str, str]) -> None:
         if changes:
+            if any(entry.state.complete_ms == INCOMPLETE_MS for entry in topic.existing):
+                # Without the former settings, the next copier could not tell that tombstones may be missing.
+                await self._mirror.save(topic)
             await calls.alter_settings(self._mirror.target, topic.name, changes)
             logger.info("%s: changed %s", topic.name, ", ".join(changes))
             self.rediscover(Side.TARGET)
