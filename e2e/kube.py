@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import subprocess
+import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import IO, Any, TypeVar
 
 import kubernetes
@@ -102,6 +104,18 @@ class Kube:
         ).items
         found.sort(key=lambda event: event.metadata.creation_timestamp)
         return [(event.reason, event.message) for event in found]
+
+
+def pack(folder: Path) -> Path:
+    """Return an archive of a folder's content, to be extracted in a pod.
+
+    It has no entry for the folder itself, because the pod's user may not change the mode or time of a volume's root.
+    """
+    path = folder.with_name(f"{folder.name}.tar")
+    with tarfile.open(path, "w") as archive:
+        for entry in sorted(folder.iterdir()):
+            archive.add(entry, entry.name)
+    return path
 
 
 def condition(obj: dict[str, Any] | None, kind: str) -> dict[str, Any]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import base64
 import json
 import subprocess
-import tarfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -26,7 +25,7 @@ from tests.harness.net.certificates import Authority
 from e2e.demo import Demo
 from e2e.environment import ROOT
 from e2e.installation import remove_namespace
-from e2e.kube import Kube, is_ready, wait_for
+from e2e.kube import Kube, is_ready, pack, wait_for
 
 pytestmark = pytest.mark.e2e
 
@@ -300,9 +299,7 @@ def site(operator: Kube, tmp_path_factory: pytest.TempPathFactory) -> Iterator[S
         operator.kubectl(
             "wait", "--namespace", NAMESPACE, f"pod/{name}", "--for=condition=Ready", "--timeout=180s"
         )
-        with tarfile.open(folder / f"{name}.tar", "w") as archive:
-            archive.add(folder / name, ".")
-        with (folder / f"{name}.tar").open("rb") as content:
+        with pack(folder / name).open("rb") as content:
             client.run("tar", "--extract", "--no-same-owner", "--directory", "/data", stdin=content)
         client.start()
     yield made

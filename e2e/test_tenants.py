@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import tarfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +19,7 @@ from tests.harness.net.certificates import Authority
 
 from e2e.environment import ROOT
 from e2e.installation import remove_namespace
-from e2e.kube import Kube, condition, is_ready, wait_for
+from e2e.kube import Kube, condition, is_ready, pack, wait_for
 
 pytestmark = pytest.mark.e2e
 
@@ -239,9 +238,7 @@ def _pack_word_count(folder: Path) -> Path:
     for jar in jars:
         shutil.copy(jar, content)
     (content / "streams.properties").write_text(STREAMS_SETTINGS)
-    with tarfile.open(folder / "content.tar", "w") as archive:
-        archive.add(content, ".")
-    return folder / "content.tar"
+    return pack(content)
 
 
 def test_kafka_streams_runs_as_a_tenant(teams: tuple[Team, Team], tmp_path: Path) -> None:
