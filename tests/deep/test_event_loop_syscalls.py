@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import compileall
 import contextlib
 import re
 import shutil
@@ -20,6 +21,8 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.raw_client import Client
 from tests.harness.waiting import wait_for
 
+import strandline_broker
+import strandline_tiered
 from strandline_broker.wire.apis import ApiKey
 
 pytestmark = [
@@ -122,6 +125,9 @@ def exercise(cluster: DevCluster) -> None:
 
 
 def test_no_event_loop_waits_for_the_disk(tmp_path: Path) -> None:
+    # As pip does when it installs. In a fresh checkout, Python would write each module's bytecode on its first import.
+    for package in (strandline_broker, strandline_tiered):
+        assert compileall.compile_dir(package.__path__[0], quiet=1)
     settings = ("log_retention_check_interval_ms=500", "log_cleaner_backoff_ms=500")
     options = tuple(word for setting in settings for word in ("--config", setting))
     with (
