@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import pytest
@@ -44,6 +45,10 @@ class Regions:
 
     def in_broker(self, cluster: str, script: str) -> str:
         return self.kubectl("exec", f"{cluster}-broker-0", "--container=broker", "--", "sh", "-ec", script)
+
+    def is_reachable(self, cluster: str) -> bool:
+        """Return whether the bootstrap Service leads to a broker, which follows the pod's next readiness probe."""
+        return self.in_broker(cluster, "strandline topics >/dev/null 2>&1 && echo yes || true") == "yes\n"
 
     def produce(self, cluster: str, first: int, last: int) -> None:
         lines = f"seq {first} {last} | strandline produce {TOPIC} --partition"
@@ -124,6 +129,8 @@ def regions(operator: Kube) -> Iterator[Regions]:
     )
     for plural, name in (("clusters", SOURCE), ("clusters", TARGET), ("topics", "orders")):
         wait_for(lambda: is_ready(operator.custom(NAMESPACE, plural, name)), READY_S, name)  # noqa: B023
+    for cluster in (SOURCE, TARGET):
+        wait_for(partial(regions.is_reachable, cluster), READY_S, f"the bootstrap Service of {cluster}")
     operator.kubectl("apply", "--server-side", definition)
     operator.kubectl("wait", "--for=condition=Established", definition)
     yield regions
