@@ -16,7 +16,7 @@ DECISIONS = Path(__file__).parents[2] / "docs" / "adr"
 QUESTIONS = (
     "What does a broker do when its disk is full?",
     "How do brokers learn their rack?",
-    "Who removes a deleted topic from the bucket?",
+    "Which broker removes a deleted topic from the bucket?",
 )
 MODEL = "Xenova/all-MiniLM-L6-v2"
 
