@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import threading
-from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,16 +15,10 @@ _OUTSTANDING = 500
 
 @contextlib.contextmanager
 def flood(bootstrap: str, topic: str, partitions: Sequence[int]) -> Iterator[list[tuple[int, int, bytes]]]:
-    """Produce as fast as each leader accepts. The list collects the acknowledged (partition, offset, value).
-
-    Each partition has its own share of the outstanding records. Otherwise they would all wait for the slowest leader, and
-    the other leaders would be idle.
-    """
+    """Produce as fast as the slowest leader accepts. The list collects the acknowledged (partition, offset, value)."""
     acknowledged, errors, stopped = [], [], threading.Event()
-    free = deque(itertools.islice(itertools.cycle(partitions), _OUTSTANDING))
 
     def delivered(error, message):
-        free.append(message.partition())
         if error is None:
             acknowledged.append((message.partition(), message.offset(), message.value()))
         else:
@@ -35,12 +28,12 @@ def flood(bootstrap: str, topic: str, partitions: Sequence[int]) -> Iterator[lis
         # An idempotent producer would have only five requests in flight, and would leave the leader idle in between.
         settings = {"acks": "all", "linger.ms": 0, "batch.num.messages": 1, "log_level": 0}
         producer = Producer({"bootstrap.servers": bootstrap, **settings})
-        for number in itertools.count():
-            while not free and not stopped.is_set():
+        for number, partition in enumerate(itertools.cycle(partitions)):
+            while len(producer) >= _OUTSTANDING and not stopped.is_set():
                 producer.poll(0.1)
             if stopped.is_set():
                 break
-            producer.produce(topic, b"%d" % number, partition=free.popleft(), on_delivery=delivered)
+            producer.produce(topic, b"%d" % number, partition=partition, on_delivery=delivered)
         assert producer.flush(120) == 0
 
     with ThreadPoolExecutor(1) as pool:
