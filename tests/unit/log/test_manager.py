@@ -550,7 +550,7 @@ class TestFlusher:
     def test_on_a_slow_disk_a_log_does_not_wait_for_others(
         self, disk: FailingDisk, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """One sync after the other of `held` takes until the test lets it go on."""
+        """The syncs of t-0 block until the other logs are synced. Those run in parallel, so they end in any order."""
         monkeypatch.setattr("strandline_broker.log.flusher._SLOW_SYNC_S", -1.0)
         held, go_on = threading.Event(), threading.Event()
 
@@ -576,14 +576,14 @@ class TestFlusher:
                         flusher.request(log)
                         await asyncio.to_thread(held.wait, 10)
                     async with asyncio.timeout(10):
-                        while synced != ["t-1", "t-1", "t-2"]:
+                        while sorted(synced) != ["t-1", "t-1", "t-2"]:
                             await asyncio.sleep(0.001)
                     assert logs[0].synced_end == 0
                 finally:
                     go_on.set()
                 await flusher.drain()
             assert [log.synced_end for log in logs] == [2, 2, 1]
-            assert synced == ["t-1", "t-1", "t-2", "t-0", "t-0"], "two syncs of one log, in their order"
+            assert synced[3:] == ["t-0", "t-0"], "the second sync of t-0 waits for the first"
 
         def hold(path: str) -> None:
             if path.startswith("t-0/"):
