@@ -166,7 +166,7 @@ async def _run_broker(
         boot_id=read_boot_id(),
         on_lost=fail,
         connection_limit=max_clients,
-        loop_time=selector.read,
+        loop_time=selector.measure,
     )
     preparation = _Preparation(broker)
     starting = loop.create_task(broker.start(preparation.begin, lease_thread))

@@ -1,21 +1,25 @@
 """Measures how long an event loop has work. The busy fraction of its time is a broker's load, from 0 to 1.
 
-Unlike CPU time, busy time includes the waits that a CPU limit causes. `python -m benchmarks.load_signals` compares both.
+Unlike CPU time, busy time includes the waits for a processor that a CPU limit or a busy node causes.
+`python -m benchmarks.load_signals` compares both.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import selectors
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 HAS_EPOLL = hasattr(select, "epoll")
 _MAX_EVENTS = 512
 _MAX_WAIT_S = 3600.0
 """epoll rejects a timeout of over 24 days."""
+_THREAD_SCHEDSTAT = "/proc/thread-self/schedstat"
 
 
 class LoopTime(NamedTuple):
@@ -26,13 +30,22 @@ class LoopTime(NamedTuple):
 
 
 class TimedSelector(selectors.DefaultSelector):
-    """The selector of an event loop, which counts the time that the loop waits."""
+    """The selector of an event loop, which counts the time that the loop waits. Create it in the loop's thread."""
 
-    def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, monotonic: Callable[[], float] = time.monotonic, schedstat: str = _THREAD_SCHEDSTAT
+    ) -> None:
         super().__init__()
         self._monotonic = monotonic
         self._created_at = monotonic()
-        self._idle_s = 0.0
+        self._totals = LoopTime()
+        self._waited_s = 0.0
+        """The time in waits since `_totals` was updated."""
+        # The file stays open, so that a broker without free descriptors still reports its load.
+        self._schedstat: io.FileIO | None = None
+        with suppress(OSError):  # only Linux has the file
+            self._schedstat = io.FileIO(schedstat)
+        self._runnable_s = self._read_runnable_s()
         # A second handle of the same epoll instance, whose events are not translated.
         self._epoll = select.epoll.fromfd(os.dup(self.fileno())) if HAS_EPOLL else None
 
@@ -42,7 +55,7 @@ class TimedSelector(selectors.DefaultSelector):
             return super().select(0)
         started_at = self._monotonic()
         events = super().select(timeout)
-        self._idle_s += self._monotonic() - started_at
+        self._waited_s += self._monotonic() - started_at
         return events
 
     def wait(self, deadline: float) -> tuple[list[tuple[int, int]], float]:
@@ -54,16 +67,33 @@ class TimedSelector(selectors.DefaultSelector):
         timeout_s = deadline - started_at
         events = self._epoll.poll(timeout_s if timeout_s < _MAX_WAIT_S else _MAX_WAIT_S, _MAX_EVENTS)
         now = self._monotonic()
-        self._idle_s += now - started_at
+        self._waited_s += now - started_at
         return events, now
 
     def close(self) -> None:
         """Release the descriptors."""
         if self._epoll is not None:
             self._epoll.close()
+        if self._schedstat is not None:
+            self._schedstat.close()
         super().close()
 
-    def read(self) -> LoopTime:
-        """Return the totals. Call this on the loop, because a wait is counted when it ends."""
-        elapsed_s = self._monotonic() - self._created_at
-        return LoopTime(elapsed_s, elapsed_s - self._idle_s)
+    def measure(self) -> LoopTime:
+        """Update and return the totals. Call this on the loop, because a wait is counted when it ends.
+
+        Two values are lower limits of the busy time, so the larger one applies. The time outside of waits misses a thread
+        that an event has woken but that has no processor yet. The runnable time misses a thread that is blocked on the GIL.
+        """
+        elapsed_s, runnable_s = self._monotonic() - self._created_at, self._read_runnable_s()
+        interval_s = elapsed_s - self._totals.elapsed_s
+        busy_s = max(interval_s - self._waited_s, min(runnable_s - self._runnable_s, interval_s))
+        self._totals = LoopTime(elapsed_s, self._totals.busy_s + busy_s)
+        self._waited_s, self._runnable_s = 0.0, runnable_s
+        return self._totals
+
+    def _read_runnable_s(self) -> float:
+        """Return how long the loop's thread has run or waited for a processor, or zero if the kernel does not report it."""
+        if self._schedstat is None:
+            return 0.0
+        running_ns, queued_ns, *_ = os.pread(self._schedstat.fileno(), 256, 0).split()
+        return (int(running_ns) + int(queued_ns)) / 1e9

@@ -147,9 +147,9 @@ def test_cancelled_timers_do_not_accumulate():
         assert (calls, loop._timers, loop._cancelled_timers) == (["kept"], [], 0)
 
 
-def test_only_a_wait_with_a_deadline_ahead_is_idle_time():
+def test_only_a_wait_with_a_deadline_ahead_is_idle_time(tmp_path):
     times = iter([100.0, 101.0, 102.0, 105.0, 110.0])
-    with TimedSelector(lambda: next(times)) as selector:
+    with TimedSelector(lambda: next(times), str(tmp_path / "missing")) as selector:
         assert selector.wait(0.0) == ([], 101.0)
         assert selector.wait(102.000001) == ([], 105.0)
-        assert selector.read() == (10.0, 7.0)
+        assert selector.measure() == (10.0, 7.0)

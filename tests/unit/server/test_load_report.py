@@ -25,12 +25,29 @@ def report(reporter, replicas, elapsed_s, busy_s):
     return reporter.finish(LoopTime(elapsed_s, busy_s))
 
 
-def test_only_a_wait_for_events_is_idle_time():
+def test_only_a_wait_for_events_is_idle_time(tmp_path):
     times = iter([100.0, 101.0, 104.0, 110.0])
-    with TimedSelector(lambda: next(times)) as selector:
+    with TimedSelector(lambda: next(times), str(tmp_path / "missing")) as selector:
         selector.select(0)
         selector.select(1e-6)
-        assert selector.read() == LoopTime(elapsed_s=10.0, busy_s=7.0)
+        assert selector.measure() == LoopTime(elapsed_s=10.0, busy_s=7.0)
+
+
+def test_a_wait_for_a_processor_is_busy_time(tmp_path):
+    """In each interval of 10 s the selector waits for 8 s. The kernel's counters do not start at zero."""
+    times = iter([0.0, 1.0, 9.0, 10.0, 11.0, 19.0, 20.0, 21.0, 29.0, 30.0])
+    schedstat = tmp_path / "schedstat"
+    schedstat.write_text(f"{50 * 10**9} {50 * 10**9} 7\n")
+
+    def busy_s_after(running_s, queued_s):
+        selector.select(1e-6)
+        schedstat.write_text(f"{running_s * 10**9} {queued_s * 10**9} 7\n")
+        return selector.measure().busy_s
+
+    with TimedSelector(lambda: next(times), str(schedstat)) as selector:
+        assert busy_s_after(51, 50) == 2, "the loop ran for 1 s and was blocked for 1 s"
+        assert busy_s_after(52, 58) == 2 + 9, "the loop ran for 1 s and was throttled for 8 s"
+        assert busy_s_after(53, 69) == 2 + 9 + 10, "the load never exceeds 1"
 
 
 def test_the_load_since_the_previous_report_is_divided_by_work():
