@@ -9,10 +9,15 @@ from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Schedule, Step
 from tests.simulation.tiering_schedule import MAY_LOSE, tiered_topics, tiering_settings
 
+from strandline_broker.api.fetch_sessions import FetchTarget
+from strandline_broker.api.handlers import fetch_replica
+from strandline_broker.log import retention
+from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering import archiver, bucket
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket import Tiering
+from strandline_broker.wire.fetch import TierUpdate
 from strandline_tiered import protocol
 from strandline_tiered.protocol import ArchiverPhase
 from strandline_tiered.protocol_messages import ListManifests
@@ -43,8 +48,16 @@ class TieringMutant(Mutant):
         )
 
 
+def _no_last_check() -> list[Patch]:
+    """Let local retention ignore `checkedThrough` (design 7.9).
+
+    The leader checks only released objects of a published manifest, so this limit also stops a premature deletion.
+    """
+    return [(retention, "_checked_segments", lambda log, count: count)]
+
+
 def _release_through(end_of: Any) -> list[Patch]:
-    """Allow local deletion up to the offset that `end_of` computes from the protocol's state."""
+    """Allow local deletion without a last check, up to the offset that `end_of` computes from the protocol's state."""
     hear = Archiver.handle
 
     def mutated(self: Archiver, event: Any) -> None:
@@ -54,7 +67,7 @@ def _release_through(end_of: Any) -> list[Patch]:
             self.tier._bounds.raise_tiered_through(end)
             self.tier._moved()
 
-    return [(Archiver, "handle", mutated)]
+    return [(Archiver, "handle", mutated), *_no_last_check()]
 
 
 def _deletes_before_publishing() -> list[Patch]:
@@ -93,17 +106,29 @@ def _reuses_a_sequence() -> list[Patch]:
 
 
 def _followers_trust_manifests() -> list[Patch]:
-    # The leader reports the end of its manifest to followers, instead of the offset that it may release.
-    def through(self: PartitionTier) -> int:
-        return max(self._bounds.tiered_through, self.remote.end_offset if self.remote is not None else 0)
+    """Send followers the end of the leader's manifest, confirmed or not, and let them delete without a last check."""
+    honest_update, row, handle = PartitionTier.follower_update.fget, fetch_replica._row, Archiver.handle
 
-    hear = Archiver.handle
+    def follower_update(self: PartitionTier) -> TierUpdate:
+        manifest_end = self.remote.end_offset if self.remote is not None else 0
+        return honest_update(self)._replace(tiered_through=max(self.tiered_through, manifest_end))
 
-    def mutated(self: Archiver, event: Any) -> None:
-        hear(self, event)
+    def row_with_update(partition: Partition, target: FetchTarget, *rest: Any) -> Any:
+        # The handler sends an update only if it sees a change, and it compares the offset that the leader has released.
+        if partition.tier and partition.tier.follower_update.tiered_through != target.sent_tiered_through:
+            target.sent_tiered_through = -1
+        return row(partition, target, *rest)
+
+    def handle_and_notify(self: Archiver, event: Any) -> None:
+        handle(self, event)
         self.tier._moved()
 
-    return [(PartitionTier, "tiered_through", property(through)), (Archiver, "handle", mutated)]
+    return [
+        (PartitionTier, "follower_update", property(follower_update)),
+        (fetch_replica, "_row", row_with_update),
+        (Archiver, "handle", handle_and_notify),
+        *_no_last_check(),
+    ]
 
 
 def _does_not_look() -> list[Patch]:
@@ -152,9 +177,25 @@ def _deposed_unawares(leader: int, *, successor_writes: bool) -> tuple[Step, ...
     )
 
 
+def _unconfirmed_late_manifests() -> tuple[Step, ...]:
+    """Make brokers 0 and 1, which follow each other, publish manifests after broker 2 has succeeded them.
+
+    Both upload segments that no manifest lists, and then pause for longer than an election and a retry's backoff take.
+    When they resume, they reach neither the store nor a listing, so they stay leaders and confirm nothing. Broker 2
+    uploads no segment, so its manifests stay shorter.
+    """
+    return (
+        _bucket(4.0, 8.0, "put manifest", 0, 1, UNAVAILABLE=1.0),
+        _bucket(4.0, 30.0, "put segment", 2, UNAVAILABLE=1.0),
+        *(_isolate(8.0, node, 26.0) for node in (0, 1)),
+        *(step(8.0, "pause", node=node, lasts=15.0) for node in (0, 1)),
+        _bucket(20.0, 14.0, "list", 0, 1, UNAVAILABLE=1.0),
+    )
+
+
 TIERING_MUTANTS: dict[str, Mutant] = {
     "deletes-before-publishing": TieringMutant(
-        "local segments go before the manifest that holds them is there",
+        "local segments are deleted before a manifest lists them, without a last check",
         _deletes_before_publishing,
         (_bucket(7, 6.0, "put manifest", 0, 1, 2, UNAVAILABLE=1.0),),
     ),
@@ -167,7 +208,7 @@ TIERING_MUTANTS: dict[str, Mutant] = {
         (_bucket(6, 14.0, "put manifest", 0, 1, 2, LATE=1.0),),
     ),
     "counts-unfinished-uploads": TieringMutant(
-        "an upload that is under way counts as tiered",
+        "an upload that is under way counts as tiered, without a last check",
         _counts_unfinished_uploads,
         (_bucket(7, 6.0, "put segment", 0, 1, 2, UNAVAILABLE=1.0),),
     ),
@@ -178,9 +219,9 @@ TIERING_MUTANTS: dict[str, Mutant] = {
         total={"retention.bytes": "3000"},
     ),
     "followers-trust-manifests": TieringMutant(
-        "followers delete what a manifest holds that nobody looked behind",
+        "followers delete the records of an unconfirmed manifest, without a last check",
         _followers_trust_manifests,
-        _deposed_unawares(2, successor_writes=True),
+        _unconfirmed_late_manifests(),
     ),
     "does-not-look": TieringMutant(
         "a leader deletes without having looked for successors",
