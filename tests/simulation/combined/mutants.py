@@ -23,6 +23,7 @@ from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
 from strandline_broker.tiering import archiver, cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
+from strandline_broker.tiering.points.writer import PointWriter
 from strandline_tiered.protocol_rules import RULES
 
 
@@ -78,7 +79,11 @@ def _age_restarts_at_open() -> list[Patch]:
 
 
 def _flush_without_waiting() -> list[Patch]:
-    return [(flush_progress, "_confirmed_end", lambda archiver, end: end)]
+    # A flush also waits for a restore point, which is stored only after the same records are uploaded.
+    return [
+        (flush_progress, "_confirmed_end", lambda archiver, end: end),
+        (PointWriter, "flush_problem", lambda self, flush_id: None),
+    ]
 
 
 def _flush_without_snapshots() -> list[Patch]:
@@ -155,7 +160,7 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         topics=_DELETABLE,
     ),
     "flush-ignores-the-manifest": CombinedMutant(
-        "a leader reports a partition as flushed when it has rolled the segment",
+        "a leader reports a partition as flushed when it has rolled the segment, and no restore point is awaited",
         _flush_without_waiting,
         (step(2.0, "bucket", **_SEGMENTS_FAIL), step(3.0, "flush")),
         rule="not flushed",
