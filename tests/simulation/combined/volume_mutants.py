@@ -128,7 +128,7 @@ VOLUME_MUTANTS: dict[str, CombinedMutant] = {
                 then="kill",
             ),
         ),
-        rule="transaction not whole",
+        rule="log start too high",
         topics=(TopicPlan(TIERED, 1, tiered_config()),),
     ),
 }
