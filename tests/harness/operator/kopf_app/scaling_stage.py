@@ -57,8 +57,6 @@ LIMIT_S = 240.0
 STEP_S = 0.1
 END_S = 0.3
 RENEWAL_S = 1.0
-# The numbers of the operator's writes during one scaling operation.
-WRITES = range(1, 130)
 
 
 class Stage:

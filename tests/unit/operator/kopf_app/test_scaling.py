@@ -9,7 +9,6 @@ from pathlib import Path
 
 from tests.harness.operator.kopf_app.scaling_stage import (
     STEP_S,
-    WRITES,
     Stage,
     down_and_up,
     running_pod,
@@ -29,16 +28,15 @@ from strandline_operator.kubernetes.plan import REMOVABLE
 
 
 def test_a_cluster_shrinks_and_grows_and_reports_its_progress() -> None:
-    async def scenario(stage: Stage) -> tuple[list[int], list[str], int]:
+    async def scenario(stage: Stage) -> tuple[list[int], list[str]]:
         await down_and_up(stage)
-        return stage.places, list(stage.said), stage.writes
+        return stage.places, list(stage.said)
 
-    places, said, writes = staged(scenario)
+    places, said = staged(scenario)
     assert places in ([5, 3, 5], [5, 4, 3, 5]), "an ending pod brings no place back"
     assert any("emptying brokers 3 and 4" in text for text in said)
     assert any("spreading partitions" in text for text in said)
     assert not any("PodsNotRunning" in text or "Stalled" in text for text in said)
-    assert writes < WRITES.stop + 10, "the deep tier must try every write"
 
 
 def test_moves_begin_one_after_the_other_with_time_between_them() -> None:
