@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import compileall
 import contextlib
 import re
 import shutil
@@ -21,8 +20,6 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.raw_client import Client
 from tests.harness.waiting import wait_for
 
-import strandline_broker
-import strandline_tiered
 from strandline_broker.wire.apis import ApiKey
 
 pytestmark = [
@@ -124,10 +121,9 @@ def exercise(cluster: DevCluster) -> None:
     produce(cluster.bootstrap, ["tiered", "compacted"], 4)
 
 
-def test_no_event_loop_waits_for_the_disk(tmp_path: Path) -> None:
-    # As pip does when it installs. In a fresh checkout, Python would write each module's bytecode on its first import.
-    for package in (strandline_broker, strandline_tiered):
-        assert compileall.compile_dir(package.__path__[0], quiet=1)
+def test_no_event_loop_waits_for_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # pip compiles an installed broker. In a fresh checkout and .venv, Python would write bytecode on each first import.
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
     settings = ("log_retention_check_interval_ms=500", "log_cleaner_backoff_ms=500")
     options = tuple(word for setting in settings for word in ("--config", setting))
     with (
