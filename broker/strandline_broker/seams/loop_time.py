@@ -23,7 +23,7 @@ _THREAD_SCHEDSTAT = "/proc/thread-self/schedstat"
 
 
 class LoopTime(NamedTuple):
-    """The seconds since an event loop was created, and those in which it was not waiting for events."""
+    """The seconds since an event loop was created, and those in which it had work."""
 
     elapsed_s: float = 0.0
     busy_s: float = 0.0
@@ -45,7 +45,7 @@ class TimedSelector(selectors.DefaultSelector):
         self._schedstat: io.FileIO | None = None
         with suppress(OSError):  # only Linux has the file
             self._schedstat = io.FileIO(schedstat)
-        self._runnable_s = self._read_runnable_s()
+        self._runnable_s = self._read_runnable_s(default=0.0)
         # A second handle of the same epoll instance, whose events are not translated.
         self._epoll = select.epoll.fromfd(os.dup(self.fileno())) if HAS_EPOLL else None
 
@@ -84,16 +84,20 @@ class TimedSelector(selectors.DefaultSelector):
         Two values are lower limits of the busy time, so the larger one applies. The time outside of waits misses a thread
         that an event has woken but that has no processor yet. The runnable time misses a thread that is blocked on the GIL.
         """
-        elapsed_s, runnable_s = self._monotonic() - self._created_at, self._read_runnable_s()
+        elapsed_s = self._monotonic() - self._created_at
+        runnable_s = self._read_runnable_s(default=self._runnable_s)
         interval_s = elapsed_s - self._totals.elapsed_s
         busy_s = max(interval_s - self._waited_s, min(runnable_s - self._runnable_s, interval_s))
         self._totals = LoopTime(elapsed_s, self._totals.busy_s + busy_s)
         self._waited_s, self._runnable_s = 0.0, runnable_s
         return self._totals
 
-    def _read_runnable_s(self) -> float:
-        """Return how long the loop's thread has run or waited for a processor, or zero if the kernel does not report it."""
+    def _read_runnable_s(self, *, default: float) -> float:
+        """Return how long the loop's thread has run or waited for a processor, or `default` if that is not reported."""
         if self._schedstat is None:
-            return 0.0
-        running_ns, queued_ns, *_ = os.pread(self._schedstat.fileno(), 256, 0).split()
-        return (int(running_ns) + int(queued_ns)) / 1e9
+            return default
+        try:
+            running_ns, queued_ns, *_ = os.pread(self._schedstat.fileno(), 256, 0).split()
+            return (int(running_ns) + int(queued_ns)) / 1e9
+        except (OSError, ValueError):  # a sandbox can mask the file
+            return default

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -25,9 +26,13 @@ def report(reporter, replicas, elapsed_s, busy_s):
     return reporter.finish(LoopTime(elapsed_s, busy_s))
 
 
-def test_only_a_wait_for_events_is_idle_time(tmp_path):
+@pytest.mark.parametrize("schedstat", [None, "", "masked", "0 0 0\n"])
+def test_only_a_wait_for_events_is_idle_time(tmp_path, schedstat):
+    """The kernel reports no runnable time."""
     times = iter([100.0, 101.0, 104.0, 110.0])
-    with TimedSelector(lambda: next(times), str(tmp_path / "missing")) as selector:
+    if schedstat is not None:
+        (tmp_path / "schedstat").write_text(schedstat)
+    with TimedSelector(lambda: next(times), str(tmp_path / "schedstat")) as selector:
         selector.select(0)
         selector.select(1e-6)
         assert selector.measure() == LoopTime(elapsed_s=10.0, busy_s=7.0)
@@ -48,6 +53,20 @@ def test_a_wait_for_a_processor_is_busy_time(tmp_path):
         assert busy_s_after(51, 50) == 2, "the loop ran for 1 s and was blocked for 1 s"
         assert busy_s_after(52, 58) == 2 + 9, "the loop ran for 1 s and was throttled for 8 s"
         assert busy_s_after(53, 69) == 2 + 9 + 10, "the load never exceeds 1"
+
+
+def test_the_runnable_time_comes_from_the_kernel():
+    """The selector waits for the whole interval, so only the kernel can report busy time."""
+    real = Path("/proc/thread-self/schedstat")
+    if not real.exists() or real.read_text().startswith("0 "):
+        pytest.skip("this kernel has no scheduler statistics")
+    times = iter([0.0, 0.0, 10.0, 10.0])
+    with TimedSelector(lambda: next(times)) as selector:
+        before = real.read_text()
+        selector.select(0.001)
+        while real.read_text() == before:  # the kernel updates the file at each tick and context switch
+            pass
+        assert selector.measure().busy_s > 0
 
 
 def test_the_load_since_the_previous_report_is_divided_by_work():
