@@ -103,7 +103,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "Creating": "Wait: it is being created.",
     "Deleting": "Wait: it is being deleted.",
     "DiskPressure": "Delete a topic, lower a retention, or add space.",
-    "HotPartition": "Add partitions to the topic, or spread its keys more evenly.",
+    "HotPartition": "Add partitions to the topic, spread its keys more evenly, or give a starved broker more CPU.",
     "InternalError": "Check the operator's log.",
     "InvalidConfig": "Correct the setting that the message names.",
     "AccessRulesIgnored": "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",

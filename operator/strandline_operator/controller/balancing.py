@@ -89,7 +89,7 @@ def hot_partitions(world: World) -> Iterator[Problem]:
     if names:
         subject = f"partition {names[0]} uses" if len(names) == 1 else f"each of {first_names(names)} uses"
         message = (
-            f"{subject} over {100 * HOT_LOAD:.0f} % of a broker, so neither moves nor more brokers help: add partitions to "
-            "the topic, or spread its keys more evenly"
+            f"{subject} over {100 * HOT_LOAD:.0f} % of a broker, so more brokers do not help: add partitions to the "
+            "topic, spread its keys more evenly, or give the broker more CPU if a limit or a busy node delays it"
         )
         yield Problem(Reason.HOT_PARTITION, message, ready=True, note=True)
