@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import base64
 import json
+import re
+import shutil
 import subprocess
 import threading
 import time
@@ -51,7 +53,7 @@ JARS = (
     "lz4-java",
 )
 JAVA = (
-    "/data/jre/bin/java", "-Xmx128M", "-cp", "/data:/data/*",
+    "env", "LD_LIBRARY_PATH=/data/lib", "/data/jre/bin/java", "-Xmx128M", "-cp", "/data:/data/*",
     "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:///var/run/kafka/token", "RoundTrip",
 )  # fmt: skip
 
@@ -161,6 +163,11 @@ def _java(folder: Path) -> tuple[str, ...]:
         raise NotHereError(str(missing)) from None
     _build("javac", "-d", folder, "-cp", ":".join(map(str, jars)), PROGRAMS / "RoundTrip.java")
     _build("jlink", "--add-modules", JAVA_MODULES, "--strip-debug", "--output", folder / "jre")
+    # A distribution's JVM links to the C++ runtime, which a small image may lack.
+    (folder / "lib").mkdir()
+    linked = _build("ldd", folder / "jre/lib/server/libjvm.so")
+    for library in re.findall(r"=> (/\S+/lib(?:stdc\+\+|gcc_s)\.so\S*)", linked):
+        shutil.copy(library, folder / "lib")
     for jar in jars:
         (folder / jar.name).write_bytes(jar.read_bytes())
     return JAVA
@@ -171,11 +178,12 @@ def _go(folder: Path) -> tuple[str, ...]:
     return ("/data/round-trip",)
 
 
-def _build(*command: object) -> None:
+def _build(*command: object) -> str:
     try:
-        subprocess.run([str(word) for word in command], check=True, capture_output=True, timeout=900)
+        done = subprocess.run([str(word) for word in command], check=True, capture_output=True, timeout=900)
     except (FileNotFoundError, subprocess.CalledProcessError) as error:
         raise NotHereError(f"{error} {getattr(error, 'stderr', b'')!r}") from None
+    return done.stdout.decode()
 
 
 BUILDERS: dict[str, Callable[[Path], tuple[str, ...]]] = {
