@@ -10,6 +10,7 @@ COPY pyproject.toml README.md LICENSE ./
 COPY cli cli
 COPY operator operator
 COPY broker broker
+COPY cluster cluster
 COPY tiered tiered
 COPY crds crds
 # With --no-index, the build fails if pyproject.toml needs a package that the lock file lacks. Run `make lock` then.

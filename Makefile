@@ -173,9 +173,9 @@ MODE ?= replication
 simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined or mirrors
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
 
-COMMIT ?= 863d7dfb
+COMMIT ?= c2ed819b
 .PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=863d7dfb under load, a rollback and a restore [git, the repository's history]
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=c2ed819b under load, a rollback and a restore [git, the repository's history]
 	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: storm
@@ -220,7 +220,7 @@ site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its
 HELM ?= helm
 .PHONY: manifests
 manifests: $(STAMP) ## regenerate the config rules in crds/, the chart's CRDs and manifests/install.yaml [helm]
-	$(BIN)/python -c 'from strandline_operator.validation.config_rules import write_rules; write_rules()'
+	$(BIN)/python -c 'from strandline_cluster.validation.config_rules import write_rules; write_rules()'
 	rm -rf charts/strandline/crds
 	cp -r crds charts/strandline/crds
 	@printf '%s\n' '# Written by `make manifests` from charts/strandline; do not edit.' 'apiVersion: v1' 'kind: Namespace' \

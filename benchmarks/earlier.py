@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from benchmarks.kafka_jars import REPOSITORY
 
-SOURCES = ("broker", "cli", "operator", "tiered")
+SOURCES = ("broker", "cli", "cluster", "operator", "tiered")
 # Commits up to 863d7dfb have the command line in the operator's package.
 _FORWARDING_PACKAGE = {
     "__init__.py": "",

@@ -27,10 +27,11 @@ from benchmarks.simulated_brokers import (
     Fleet,
     spawn,
 )
-from strandline_broker.cluster import placement
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import (
+from strandline_broker.seams.collector import raise_gc_threshold
+from strandline_cluster import placement
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import (
     CLUSTER,
     PARTITION_SET,
     SLICE_SIZE,
@@ -39,9 +40,8 @@ from strandline_broker.cluster.model import (
     new_object,
     new_partition_set,
 )
-from strandline_broker.cluster.store import AlreadyExists, Unavailable
-from strandline_broker.cluster.view import Change
-from strandline_broker.seams.collector import raise_gc_threshold
+from strandline_cluster.store import AlreadyExists, Unavailable
+from strandline_cluster.view import Change
 from strandline_operator.controller.loop import Controller
 
 MAX_CHANGED_SHARE = 0.15

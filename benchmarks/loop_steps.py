@@ -30,19 +30,6 @@ import orjson
 from tests.harness import in_process
 from tests.harness.doubles.memory_store import MemoryStore
 
-from strandline_broker.cluster import placement
-from strandline_broker.cluster.flush import FlushPhase, FlushState, problems
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import (
-    LEASE,
-    PARTITION_SET,
-    SLICE_SIZE,
-    BrokerLease,
-    Object,
-    new_partition_set,
-)
-from strandline_broker.cluster.patches import swap_annotation
-from strandline_broker.cluster.watch_probe import ANNOTATION_WATCH_PROBE
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.server import reclaimer
@@ -51,6 +38,19 @@ from strandline_broker.tiering.flush_duties import DutyTable
 from strandline_broker.tiering.points.attempt import Attempt
 from strandline_broker.tiering.points.messages import Request, Response
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster import placement
+from strandline_cluster.flush import FlushPhase, FlushState, problems
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import (
+    LEASE,
+    PARTITION_SET,
+    SLICE_SIZE,
+    BrokerLease,
+    Object,
+    new_partition_set,
+)
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.watch_probe import ANNOTATION_WATCH_PROBE
 from strandline_tiered.keys import PointName
 
 TARGET_MS = 20

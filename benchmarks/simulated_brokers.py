@@ -20,15 +20,15 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from strandline_broker.cluster.formats import FORMAT_VERSION
-from strandline_broker.cluster.kubernetes_access import from_kubeconfig
-from strandline_broker.cluster.kubernetes_api import ApiRejection, KubernetesApi, collection_path, selector
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.lease_keeper import LeaseKeeper
-from strandline_broker.cluster.model import PARTITION_SET, BrokerLease, BrokerPhase, Endpoint
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.view import BROKER_KINDS, ClusterView
-from strandline_broker.cluster.watch_probe import PROBE_INTERVAL_S
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.kubernetes_access import from_kubeconfig
+from strandline_cluster.kubernetes_api import ApiRejection, KubernetesApi, collection_path, selector
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import PARTITION_SET, BrokerLease, BrokerPhase, Endpoint
+from strandline_cluster.store import Unavailable
+from strandline_cluster.view import BROKER_KINDS, ClusterView
+from strandline_cluster.watch_probe import PROBE_INTERVAL_S
 
 CLUSTER_NAME = "fleet"
 RACKS = 3

@@ -17,7 +17,7 @@ from e2e import documented, installation, operators
 from e2e.demo import READY_S, Demo
 from e2e.kube import Kube, is_ready, wait_for
 from e2e.names import SYSTEM
-from strandline_broker.cluster.model import API_VERSION
+from strandline_cluster.model import API_VERSION
 
 pytestmark = pytest.mark.e2e
 

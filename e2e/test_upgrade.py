@@ -24,8 +24,8 @@ from e2e.kube import Kube, is_ready, wait_for
 from e2e.load import Underway
 from e2e.measured import Measured
 from e2e.names import SYSTEM
-from strandline_broker.cluster.formats import FORMAT_VERSION
-from strandline_broker.cluster.model import BrokerLease
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.model import BrokerLease
 
 pytestmark = pytest.mark.e2e
 

@@ -23,8 +23,6 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker import audit
 from strandline_broker.cluster.lease_keeper import LeaseThread
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.config.listeners import WILDCARD_HOSTS
 from strandline_broker.errors import IdentityError
 from strandline_broker.seams.clock import SystemClock
@@ -39,11 +37,13 @@ from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import read_boot_id
 from strandline_broker.wire import cold
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.monitoring.http import HttpServer
+    from strandline_cluster.store import ClusterStore
 
 logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
@@ -234,7 +234,7 @@ async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterS
     if kind == "sqlite":
         return SqliteStore(path, durable=durable)
     # Imported lazily, which saves brokers outside Kubernetes half a second at startup.
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     return await open_kubernetes_store(config.namespace)
 

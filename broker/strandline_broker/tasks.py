@@ -21,9 +21,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.log.file_worker import FILE_THREADS
 from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
+from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
     from strandline_broker.seams.threads import Threads

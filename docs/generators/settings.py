@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from docs.generators.markdown import ROOT, code, one_of, page, table
 
-from strandline_broker.cluster.cluster_settings import AUTO_CREATE_TOPICS, CLUSTER_SETTINGS
-from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
 from strandline_broker.config.broker import BrokerConfig, spec_of
 from strandline_cli.dev.processes import DEV_DEFAULTS, NO_DISK_PRESSURE, RESERVED_SETTINGS
+from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, CLUSTER_SETTINGS
+from strandline_cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
 from strandline_operator.kubernetes.chosen_settings import CLUSTER_FIELDS, OPERATOR_SETTINGS
 
 _BROKER_INTRODUCTION: Final = """\

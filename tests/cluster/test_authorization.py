@@ -36,7 +36,12 @@ from strandline_broker.api.authorization import (
     AccessRequirement,
 )
 from strandline_broker.api.dispatch import IMPLEMENTED, REQUIRED_PERMISSIONS
-from strandline_broker.cluster.model import (
+from strandline_broker.config.broker import STANDARD_AUTHORIZER
+from strandline_broker.errors import ErrorCode
+from strandline_broker.server.broker import Broker
+from strandline_broker.wire.apis import BY_KEY, ApiKey
+from strandline_cluster.acl import CLUSTER_NAME, AclRule, Operation, ResourceType
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -44,11 +49,6 @@ from strandline_broker.cluster.model import (
     TOPIC,
     AccessRules,
 )
-from strandline_broker.config.broker import STANDARD_AUTHORIZER
-from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import CLUSTER_NAME, AclRule, Operation, ResourceType
-from strandline_broker.server.broker import Broker
-from strandline_broker.wire.apis import BY_KEY, ApiKey
 
 Body = Mapping[str, Any]
 REFUSALS = {

@@ -13,10 +13,10 @@ from tests.harness.load_polls import ModelledLoad
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
 from tests.harness.trio import TOPIC, patch_spec, states, trio
 
-from strandline_broker.cluster.cluster_settings import LEADER_IMBALANCE_CHECK_INTERVAL, LOAD_WINDOW
-from strandline_broker.cluster.model import CLUSTER, REBALANCE, new_object
 from strandline_broker.monitoring import load_report
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cluster_settings import LEADER_IMBALANCE_CHECK_INTERVAL, LOAD_WINDOW
+from strandline_cluster.model import CLUSTER, REBALANCE, new_object
 from strandline_operator.controller.tier_poller import TierPoller
 
 WINDOW_S = 10

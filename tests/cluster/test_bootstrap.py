@@ -10,11 +10,11 @@ from tests.harness.in_process import eventually, leads, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, TOPIC, AccessRules
-from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, client_key
-from strandline_broker.security.acl import AclRule
 from strandline_broker.tiering.cluster_recorder import ABSENCE_S
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import AclRule
+from strandline_cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, TOPIC, AccessRules
+from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_operator.controller.flush import request_flush
 from strandline_tiered.newest_objects import load_newest_record
 

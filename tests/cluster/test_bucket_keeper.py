@@ -15,11 +15,11 @@ from tests.harness.raw_client import TIMEOUT_S
 from tests.harness.tiered_trio import started, write
 from tests.harness.trio import Trio, trio
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import TOPIC, new_object
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import TOPIC, new_object
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import PartitionKeys, TopicKeys
 from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest

@@ -11,8 +11,8 @@ from tests.harness.in_process import eventually, run
 from tests.harness.tiered_trio import Away, started, write
 from tests.harness.trio import Trio, trio
 
-from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.tiering import bucket_watch
+from strandline_cluster.model import CLUSTER
 from strandline_operator.controller import loop
 from strandline_operator.controller.actions import Notice
 

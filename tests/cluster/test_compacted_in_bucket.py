@@ -14,8 +14,6 @@ from tests.harness.raw_client import FETCH_V, fetch, row, values
 from tests.harness.tiered_trio import Away
 from tests.harness.trio import TOPIC, ask, patch_spec, states
 
-from strandline_broker.cluster import model
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.retention import plan_room
 from strandline_broker.monitoring.reports import TierReport
@@ -25,6 +23,8 @@ from strandline_broker.tiering import archiver, compacted, download
 from strandline_broker.tiering import bucket as tiering_bucket
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster import model
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
 from strandline_tiered import protocol
 from strandline_tiered.envelope import UnsupportedVersion, unseal

@@ -18,14 +18,14 @@ from tests.harness.in_process import cluster, eventually, leads, run, running, u
 from tests.harness.trio import trio
 
 from strandline_broker.api import group_descriptions
-from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.coordinator import groups
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.group_lag import GroupLag, GroupLags
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import ACCESS_RULES, AccessRules
 
 
 @contextlib.asynccontextmanager

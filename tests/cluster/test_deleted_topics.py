@@ -10,9 +10,9 @@ import pytest
 from tests.harness.in_process import Cluster, cluster, leads, run, running, until
 from tests.harness.raw_client import batch, fetch, produce, row
 
-from strandline_broker.cluster.model import TOPIC, new_object
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import TOPIC, new_object
 from strandline_tiered.directory_store import DirectoryStore
 
 UNDELETE = "strandline.io/undelete"

@@ -9,9 +9,9 @@ from tests.harness.extremes import LONG_MAX, logged_exceptions, write_keys
 from tests.harness.in_process import cluster, leads, run, running, until
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.topic_config import TABLE, ConfigType, InvalidTopicConfig, validate
 from strandline_broker.log import cleaner_worker
 from strandline_broker.problems import Kind
+from strandline_cluster.topic_config import TABLE, ConfigType, InvalidTopicConfig, validate
 
 BASE = {
     "cleanup.policy": "compact,delete",

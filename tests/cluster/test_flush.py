@@ -16,9 +16,15 @@ from tests.harness.tiered_trio import Away, write
 from tests.harness.trio import TOPIC, patch_spec, trio
 from tests.harness.txn.cluster import FIRST, Producer, leader_of, request
 
-from strandline_broker.cluster.flush import ANNOTATION_REQUEST
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import (
+from strandline_broker.coordinator.runtime import CoordinatorRuntime
+from strandline_broker.server import registration
+from strandline_broker.tiering import cluster_recorder
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch
+from strandline_cli.commands.tier_flush import result_lines
+from strandline_cluster.flush import ANNOTATION_REQUEST
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CREATED_BY_KAFKA_ADMIN,
@@ -26,15 +32,9 @@ from strandline_broker.cluster.model import (
     PARTITION_SET,
     AccessRules,
 )
-from strandline_broker.cluster.patches import swap_annotation
-from strandline_broker.cluster.store import retry_on_conflict
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.coordinator.runtime import CoordinatorRuntime
-from strandline_broker.server import registration
-from strandline_broker.tiering import cluster_recorder
-from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import Record, build_batch
-from strandline_cli.commands.tier_flush import result_lines
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.store import retry_on_conflict
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import (
     DEADLINE_S,
@@ -158,7 +158,7 @@ def test_in_a_large_cluster_only_the_writer_lists_the_partition_sets_for_a_flush
     async def test():
         async with flushing(tmp_path, partitions=3) as cluster:
             await write(cluster.three, 0, 3)
-            monkeypatch.setattr("strandline_broker.cluster.view.LARGE_SLICE_COUNT", 1)
+            monkeypatch.setattr("strandline_cluster.view.LARGE_SLICE_COUNT", 1)
             listing, refresh = set(), ClusterView.refresh
 
             async def noted(view, kind):

@@ -10,9 +10,9 @@ from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, SimDisk
 from tests.harness.in_process import run, until
 from tests.harness.trio import TOPIC, Trio, trio
 
-from strandline_broker.cluster.model import BrokerLease
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import log_failures, view_follower
+from strandline_cluster.model import BrokerLease
 
 MIN_ISR_2 = {"min.insync.replicas": "2"}
 

@@ -26,12 +26,12 @@ from tests.harness.raw_client import TIMEOUT_S, Client, batch, produce
 from tests.harness.replica.support import lead_alone
 
 from strandline_broker.api.groups import PendingGroupRequest
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
-from strandline_broker.cluster.view import TopicView
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, partition_for
+from strandline_cluster.view import TopicView
 
 
 def join_body(

@@ -19,11 +19,11 @@ from tests.harness.txn.cluster import (
     undelete,
 )
 
-from strandline_broker.cluster.model import CLUSTER
-from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store.summary import condition, problems
+from strandline_cluster.model import CLUSTER
+from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
 
 
 def on_brokers(*broker_ids):

@@ -12,9 +12,10 @@ from tests.harness.in_process import now
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.flush import duties, slice_duties
-from strandline_broker.cluster.formats import FORMAT_VERSION
-from strandline_broker.cluster.model import (
+from strandline_broker.tiering import flush_duties
+from strandline_cluster.flush import duties, slice_duties
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.model import (
     BUCKET_READY,
     CLUSTER,
     CLUSTER_STATE,
@@ -25,9 +26,8 @@ from strandline_broker.cluster.model import (
     StorageReport,
     new_object,
 )
-from strandline_broker.cluster.store import Event, EventType
-from strandline_broker.cluster.view import ClusterCache
-from strandline_broker.tiering import flush_duties
+from strandline_cluster.store import Event, EventType
+from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.flush import request_flush
 
 

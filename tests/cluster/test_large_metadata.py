@@ -10,9 +10,9 @@ from tests.harness.cluster.support import offline, partition_set
 from tests.harness.in_process import cluster, run, running, until
 
 from strandline_broker.api.handlers import metadata
-from strandline_broker.cluster.model import LEASE, PARTITION_SET, SLICE_SIZE, BrokerPhase
-from strandline_broker.cluster.store import Event, EventType
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import LEASE, PARTITION_SET, SLICE_SIZE, BrokerPhase
+from strandline_cluster.store import Event, EventType
 
 VERSION = 12
 EVERYTHING = {

@@ -7,7 +7,8 @@ from typing import Any
 
 from tests.harness.in_process import Cluster, cluster, eventually, run, running, until
 
-from strandline_broker.cluster.model import (
+from strandline_broker.server.broker import Broker
+from strandline_cluster.model import (
     CLUSTER_STATE,
     LEASE,
     PARTITION_SET,
@@ -17,7 +18,6 @@ from strandline_broker.cluster.model import (
     lease_name,
     new_partition_set,
 )
-from strandline_broker.server.broker import Broker
 
 
 async def leave(made: Cluster, leaving_round: int) -> None:

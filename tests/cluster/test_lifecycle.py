@@ -15,12 +15,12 @@ from tests.harness.doubles.unavailable_store import UnavailableStore
 from tests.harness.in_process import Cluster, cluster, crash, eventually, leads, run, running, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, TIMEOUT_S, batch, fetch, produce, row, values
 
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Object, new_object
-from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.errors import ErrorCode, IdentityError
 from strandline_broker.seams.disk import Buffer, DiskError, File
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Object, new_object
+from strandline_cluster.store import ClusterStore
 
 
 class HeldStore:

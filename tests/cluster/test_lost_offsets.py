@@ -9,11 +9,11 @@ from tests.harness.group_requests import ask, commit_body, committed, coordinato
 from tests.harness.in_process import eventually, run, until
 from tests.harness.trio import patch_spec, trio
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import PARTITION_SET
 from strandline_broker.errors import ErrorCode
 from strandline_broker.tiering import offset_snapshots
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import PARTITION_SET
 from strandline_operator.controller.loop import Controller
 from strandline_tiered.offsets_snapshot import TopicPartition, decode_offsets
 

@@ -10,8 +10,6 @@ from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site, site_of
 from tests.harness.tenants import account, tenant_site
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import CLUSTER, USER
-from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands.topic_copy import copy_topic
 from strandline_cli.mirror import rules
@@ -20,6 +18,8 @@ from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
+from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType
+from strandline_cluster.model import CLUSTER, USER
 
 ACLS = replace(SPEC, acls=True)
 

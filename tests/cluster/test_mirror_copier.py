@@ -12,7 +12,6 @@ from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site, site_of
 from tests.harness.tenants import tenant_site
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.group_lag import GroupLags
 from strandline_broker.wire.apis import ApiKey
@@ -21,6 +20,7 @@ from strandline_cli.mirror import calls, groups, report
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason, TopicState
+from strandline_cluster.model import CLUSTER, TOPIC
 
 ORDERS = "shop.orders"
 FORCE = replace(SPEC, promote=(Selector("shop.", is_prefix=True, force=True),))

@@ -22,12 +22,12 @@ from tests.harness.raw_client import FETCH_V, fetch, row, values
 from tests.harness.share_client import ShareMember, configure_group, delivered
 from tests.harness.trio import TOPIC, patch_spec
 
-from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+from strandline_cluster.restore_points import points_of
 from strandline_tiered.verify import Verifier
 
 SEGMENTS = {"internal.segment.bytes": "400"}

@@ -11,9 +11,10 @@ from tests.harness.in_process import cluster, leads, run, running, until
 from tests.harness.raw_client import batch, fetch, produce
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.quotas import Limit, Meter
+from strandline_broker.security.quotas import Meter
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
+from strandline_cluster.quotas import Limit
 
 RATE = 1000
 

@@ -9,10 +9,10 @@ from typing import Any
 from tests.harness.in_process import run, until
 from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET
-from strandline_broker.cluster.model import TOPIC as TOPIC_KIND
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import CLUSTER, PARTITION_SET
+from strandline_cluster.model import TOPIC as TOPIC_KIND
 
 
 async def reassign(three: Trio, targets: Mapping[int, Sequence[int] | None]) -> set[int]:

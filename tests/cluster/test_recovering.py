@@ -17,13 +17,13 @@ from tests.harness.raw_client import TIMEOUT_S, Client
 from tests.harness.tiered_trio import CONFIG, Away, read_all, texts, tier, write
 from tests.harness.trio import TOPIC, Trio, states, trio
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import PARTITION_SET, PartitionState, new_partition_set
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.reports import RateSampler, report
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import PARTITION_SET, PartitionState, new_partition_set
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import ClaimName, OffsetsName, PartitionKeys
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition

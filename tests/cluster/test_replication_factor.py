@@ -10,12 +10,12 @@ import pytest
 from tests.harness.in_process import run, until
 from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import TOPIC as TOPIC_KIND
-from strandline_broker.cluster.model import PartitionState, ReplicaRef
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster import transitions
+from strandline_cluster.model import TOPIC as TOPIC_KIND
+from strandline_cluster.model import PartitionState, ReplicaRef
+from strandline_cluster.view import ClusterCache
 
 OK = {ErrorCode.NONE}
 

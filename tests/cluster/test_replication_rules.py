@@ -15,11 +15,11 @@ from tests.harness.in_process import crash, eventually, now, run, until
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
 from tests.harness.trio import TOPIC, Trio, trio
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 
 MIN_ISR_2 = {"min.insync.replicas": "2"}
 LONG_MS = 8000

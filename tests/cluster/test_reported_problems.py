@@ -16,7 +16,6 @@ from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 from tests.harness.tiered_trio import CONFIG, Away, stamped
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.log import Log
 from strandline_broker.monitoring import overview
@@ -26,6 +25,7 @@ from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store import summary
+from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_operator.controller.health_poller import HealthPoller
 from strandline_tiered.cluster_record import Lineage, encode_record
 from strandline_tiered.keys import RecordName

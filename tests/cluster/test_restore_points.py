@@ -10,8 +10,6 @@ from tests.harness.points.hazards import HAZARDS, numbers
 from tests.harness.trio import patch_spec
 from tests.harness.txn.cluster import delete, leader_of
 
-from strandline_broker.cluster import restore_points
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.problems import Tier
 from strandline_broker.server import registration
@@ -20,6 +18,8 @@ from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Request, Step
 from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
+from strandline_cluster import restore_points
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import flush_before_deletion
 from strandline_tiered.keys import PointName

@@ -22,8 +22,6 @@ from tests.harness.share_client import (
 from tests.harness.share_state import MemoryShareState
 from tests.harness.trio import patch_spec, trio
 
-from strandline_broker.cluster.cluster_settings import SHARE_STATE_PARTITIONS
-from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
 from strandline_broker.coordinator import groups, share_lifecycle
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import registration
@@ -31,6 +29,8 @@ from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.share.coordinator.operations import DELETE, INITIALIZE, SUMMARIZE
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, StateBatch
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cluster_settings import SHARE_STATE_PARTITIONS
+from strandline_cluster.model import CLUSTER, TOPIC, new_object
 
 UNAVAILABLE = ErrorCode.COORDINATOR_NOT_AVAILABLE
 

@@ -19,11 +19,11 @@ from tests.harness.share_client import (
     start_offsets,
 )
 
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.coordinator import groups as group_coordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_operator.controller.flush import request_flush
 
 

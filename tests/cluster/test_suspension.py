@@ -12,10 +12,10 @@ from tests.harness.share_client import Ack, ShareMember, ack_errors, configure_g
 from tests.harness.trio import patch_spec, states
 from tests.harness.txn.cluster import FIRST, SECOND, leader_of, read_committed
 
-from strandline_broker.cluster.model import CLUSTER, NO_LEADER
-from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_cluster.model import CLUSTER, NO_LEADER
+from strandline_cluster.suspension import suspension_of
 from strandline_operator.controller import suspension
 from strandline_operator.kopf_app.deletion import delete_cluster
 

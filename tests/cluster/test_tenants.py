@@ -16,8 +16,11 @@ from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account,
 from tests.simulation.store import MemoryStore as StoreClient
 
 from strandline_broker.api.topics import find_topic, new_topic_object
-from strandline_broker.cluster import cluster_settings
-from strandline_broker.cluster.model import (
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster import cluster_settings
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     LEASE,
@@ -29,9 +32,6 @@ from strandline_broker.cluster.model import (
     BrokerLease,
     TopicOwner,
 )
-from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
-from strandline_broker.wire.apis import ApiKey
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.outsiders import reject_outsiders
 from strandline_operator.kopf_app.metrics import OperatorMetrics

@@ -13,13 +13,13 @@ from tests.harness.in_process import run, until
 from tests.harness.raw_client import FETCH_V, fetch, produce, row, values
 from tests.harness.trio import TOPIC, Trio, patch_spec, trio
 
-from strandline_broker.cluster.cluster_settings import AUTO_LEADER_REBALANCE, TRANSACTIONS_PARTITIONS
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
-from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.cluster_settings import AUTO_LEADER_REBALANCE, TRANSACTIONS_PARTITIONS
+from strandline_cluster.internal_topics import TRANSACTION_STATE
+from strandline_cluster.model import CLUSTER
 
 ID = "app"
 _TRY_AGAIN = (

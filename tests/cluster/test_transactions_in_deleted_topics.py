@@ -17,11 +17,11 @@ from tests.harness.txn.cluster import (
     undelete,
 )
 
-from strandline_broker.cluster.model import PARTITION_SET
 from strandline_broker.coordinator import purged
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.server import registration
+from strandline_cluster.model import PARTITION_SET
 
 versions = pytest.mark.parametrize("version", [1, 2])
 outcomes = pytest.mark.parametrize("commit", [True, False])

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.crash.storm_check import Place
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     LEASE,
     NO_LEADER,
     PARTITION_SET,

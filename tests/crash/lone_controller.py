@@ -10,8 +10,8 @@ import logging
 import sys
 import time
 
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_cli.store.layout import CLUSTER_NAME
+from strandline_cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.loop import Controller
 
 

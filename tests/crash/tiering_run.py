@@ -32,9 +32,9 @@ from confluent_kafka.cimpl import NewTopic
 from tests.crash.real_records import Digests, Source
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_broker.cluster.model import LEASE
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_cli.store.summary import read_leases
+from strandline_cluster.model import LEASE
+from strandline_cluster.sqlite_store import SqliteStore
 
 TOPIC = "tiered"
 FIRST_MS = 1_700_000_000_000

@@ -1,4 +1,4 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 863d7dfb`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit c2ed819b`.
 
 `strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
 transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that the newer
@@ -36,7 +36,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_broker.cluster.formats import FORMAT_5, FORMAT_VERSION
+from strandline_cluster.formats import FORMAT_5, FORMAT_VERSION
 from strandline_tiered.keys import parse_key
 from strandline_tiered.manifest import Manifest
 from strandline_tiered.manifest_format import decode_manifest
@@ -62,7 +62,7 @@ SETTINGS = (
 SITE_CUSTOMIZE = """
 import pathlib, sys
 tree = (pathlib.Path(__file__).parent / "tree").read_text()
-sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "cli", "operator", "tiered") if tree]
+sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "cli", "cluster", "operator", "tiered") if tree]
 """
 Values = dict[tuple[str, bytes], bytes]
 
@@ -266,7 +266,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="863d7dfb", help="the version to upgrade from")
+    parser.add_argument("--commit", default="c2ed819b", help="the version to upgrade from")
     failed = False
     with checkout(parser.parse_args().commit) as old, tempfile.TemporaryDirectory() as work:
         for line in run(Path(work), str(old)):

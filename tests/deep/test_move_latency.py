@@ -17,9 +17,9 @@ from tests.simulation.journal import Journal
 from tests.simulation.loop import Process, VirtualLoop, no_collections, simulate
 from tests.simulation.node import DiskSpeed, Node
 
-from strandline_broker.cluster.model import PartitionState
 from strandline_broker.replica.copying import CopyPace
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import PartitionState
 
 MIB = 1 << 20
 DISK_BYTES_PER_S = 60 * MIB

@@ -16,7 +16,7 @@ from tests.harness.operator.kopf_app.scaling_stage import Stage, down_and_back, 
 from tests.harness.operator.kopf_app.suspending import suspend, until, wake
 from tests.harness.search import FULL, sample
 
-from strandline_broker.cluster.transitions import is_reassigning
+from strandline_cluster.transitions import is_reassigning
 
 Scenario = Callable[[Stage], Awaitable[None]]
 

@@ -19,10 +19,10 @@ from tests.harness import search
 from tests.harness.in_process import run
 from tests.harness.tenants import BY_LABEL, HOME, account, acls, tenant_site
 
-from strandline_broker.cluster import tenancy
-from strandline_broker.cluster.model import TOPIC, USER
+from strandline_cluster import tenancy
+from strandline_cluster.model import TOPIC, USER
+from strandline_cluster.validation.schema import ManifestError
 from strandline_operator.controller import user_plans
-from strandline_operator.validation.schema import ManifestError
 
 TENANTS = ("shop", "bank")
 # `vault` matches the selector, but the Cluster's author already has a topic under its prefix. `eu` requests `shop.eu.`.

@@ -10,7 +10,7 @@ from uuid import UUID
 import orjson
 from tests.fuzz.target import Target
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     MALFORMED,
     BrokerLease,
     Cluster,
@@ -21,7 +21,7 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     Topic,
 )
-from strandline_broker.cluster.view import ClusterCache
+from strandline_cluster.view import ClusterCache
 
 _REFUSALS = MALFORMED
 

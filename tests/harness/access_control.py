@@ -26,8 +26,10 @@ from tests.simulation.store_server import StoreServer
 
 from strandline_broker.api.authorization import READ_TOPIC, WRITE_TOPIC, Access
 from strandline_broker.authentication.sasl import UserDirectory
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import (
+from strandline_broker.security.users import DEFAULT_ITERATIONS, ScramMechanism, derive
+from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType
+from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -38,11 +40,9 @@ from strandline_broker.cluster.model import (
     access_rules_name,
     new_object,
 )
-from strandline_broker.cluster.store import Invalid, NotFound, Unavailable
-from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, client_key
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
-from strandline_broker.security.users import DEFAULT_ITERATIONS, ScramMechanism, derive
+from strandline_cluster.store import Invalid, NotFound, Unavailable
+from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.users import Connection, UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection

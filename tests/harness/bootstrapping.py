@@ -13,8 +13,8 @@ from tests.harness.machines import SimulatedMachines
 from tests.harness.trio import patch_spec
 from tests.simulation.store import MemoryStore, StoreServer
 
-from strandline_broker.cluster.model import CLUSTER, new_object
 from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cluster.model import CLUSTER, new_object
 
 _seeds = itertools.count(1)
 

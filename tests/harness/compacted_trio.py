@@ -12,10 +12,10 @@ from tests.harness.in_process import until
 from tests.harness.trio import TOPIC, Trio, patch_spec, trio
 from tests.simulation.combined.records import replay_local
 
-from strandline_broker.cluster import model
 from strandline_broker.replica.partition import Partition, Recovery
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cli.restore.objects import make_objects, tiers
+from strandline_cluster import model
 from strandline_tiered.keys import ManifestName, SegmentName, parse_key
 from strandline_tiered.manifest import Manifest
 from strandline_tiered.manifest_format import decode_manifest

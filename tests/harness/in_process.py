@@ -20,12 +20,12 @@ from tests.harness.raw_client import TIMEOUT_S, Client
 from tests.harness.virtual_run import run_with_processes
 from tests.simulation.loop import VirtualLoop
 
-from strandline_broker.cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
-from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
-from strandline_broker.cluster.store import AlreadyExists, ClusterStore
 from strandline_broker.config.broker import load
 from strandline_broker.seams.disk import Disk
 from strandline_broker.server.broker import Broker
+from strandline_cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
+from strandline_cluster.model import CLUSTER, TOPIC, new_object
+from strandline_cluster.store import AlreadyExists, ClusterStore
 from strandline_operator.controller.loop import Controller
 from strandline_tiered.object_store import ObjectStore
 

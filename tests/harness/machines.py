@@ -20,8 +20,6 @@ from tests.simulation.seams import SimClock, SimPool
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.disk import Disk
@@ -29,6 +27,8 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.threads import SystemThreads
 from strandline_broker.server.broker import Broker
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import ClusterStore
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 

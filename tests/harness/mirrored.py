@@ -10,12 +10,12 @@ from tests.harness.trio import TOPIC
 from tests.harness.txn.cluster import leader_of, request
 from tests.simulation.combined.history import read_committed
 
-from strandline_broker.cluster import model
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import append_mirrored
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import AppendMirroredRequest, MirroredAppend
 from strandline_broker.wire.batch import Record, build_batch, build_end_txn_marker
+from strandline_cluster import model
 
 SOURCE = "old-cluster/AAAAAAAAAAAAAAAAAAAABQ"
 FOLLOWING = {"mirror.source": SOURCE, "retention.ms": "-1"}

@@ -18,17 +18,17 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.api.authorization import AccessRequirement
-from strandline_broker.cluster.model import CLUSTER, NAMESPACE, TOPIC, USER, new_object
-from strandline_broker.cluster.store import NotFound, Unavailable
-from strandline_broker.cluster.user_credentials import entries_of, read_credentials
-from strandline_broker.security.acl import Operation, ResourceType
 from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cluster.acl import Operation, ResourceType
+from strandline_cluster.model import CLUSTER, NAMESPACE, TOPIC, USER, new_object
+from strandline_cluster.store import NotFound, Unavailable
+from strandline_cluster.user_credentials import entries_of, read_credentials
+from strandline_cluster.validation.manifests import validate
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.outsiders import reject_outsiders
 from strandline_operator.controller.users import Connection, UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
-from strandline_operator.validation.manifests import validate
 
 HOME = "kafka"
 REFERENCE = {"name": "test", "namespace": HOME}

@@ -11,13 +11,13 @@ from typing import Any
 from tests.harness.in_process import Cluster, cluster, crash, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, Client, batch, fetch, produce, row, values
 
-from strandline_broker.cluster.cluster_settings import AUTO_LEADER_REBALANCE
-from strandline_broker.cluster.model import PartitionState
-from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.replica.partition import Partition
 from strandline_broker.seams.disk import Disk
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cluster_settings import AUTO_LEADER_REBALANCE
+from strandline_cluster.model import PartitionState
+from strandline_cluster.store import ClusterStore
 from strandline_tiered.object_store import ObjectStore
 
 TOPIC = "t"

@@ -16,9 +16,10 @@ from tests.kubernetes import api as cluster
 
 from strandline_broker.api.changes import create_rules, delete_rules, write_quotas
 from strandline_broker.api.client_quotas import quotas_in
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, micro_time
-from strandline_broker.cluster.model import (
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import (
     ACCESS_RULES,
     LEASE,
     MAX_RULES,
@@ -29,10 +30,9 @@ from strandline_broker.cluster.model import (
     Endpoint,
     new_object,
 )
-from strandline_broker.cluster.store import ClusterStore, Invalid, Unavailable
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
-from strandline_broker.security.quotas import Entity, Limit
+from strandline_cluster.quotas import Entity, Limit
+from strandline_cluster.store import ClusterStore, Invalid, Unavailable
+from strandline_cluster.view import ClusterView
 
 pytestmark = pytest.mark.kubernetes
 

@@ -13,13 +13,13 @@ from tests.harness.mirror_reports import FULL_STATUS
 from tests.harness.operator.kubernetes.builders import SETTINGS
 from tests.kubernetes.api import MERGE_PATCH, open_api, post, when_served
 
-from strandline_broker.cluster.kubernetes_api import Denied
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import CLUSTER, MIRROR, SECRET, new_object, new_secret
-from strandline_broker.cluster.store import Invalid
 from strandline_cli.mirror.resource import request_promotion
 from strandline_cli.mirror.resource_report import build_report
 from strandline_cli.mirror.spec import MirrorSpec, Selector
+from strandline_cluster.kubernetes_api import Denied
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import CLUSTER, MIRROR, SECRET, new_object, new_secret
+from strandline_cluster.store import Invalid
 from strandline_operator.controller.work_queue import Key
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -6,9 +6,9 @@ import json
 import pytest
 from tests.kubernetes.api import open_api
 
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import ANNOTATION_RESTORED_FROM, API_VERSION, TOPIC, Topic, new_object
 from strandline_cli.restore.objects import create_missing_topics
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import ANNOTATION_RESTORED_FROM, API_VERSION, TOPIC, Topic, new_object
 
 pytestmark = pytest.mark.kubernetes
 

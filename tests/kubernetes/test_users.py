@@ -20,9 +20,9 @@ from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.harness.ports import reserve_ports
 from tests.kubernetes.api import create_namespace, delete_namespace, open_api, post
 
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import (
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -33,8 +33,8 @@ from strandline_broker.cluster.model import (
     new_object,
     new_secret,
 )
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.user_credentials import (
+from strandline_cluster.store import Unavailable
+from strandline_cluster.user_credentials import (
     UserEntry,
     change_credentials,
     credentials_secret_name,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from tests.lint.repository import Finding, Repository
 
-from strandline_broker.cluster.model import API_VERSION, GROUP, KINDS
+from strandline_cluster.model import API_VERSION, GROUP, KINDS
 
 _VERBS = "annotate|delete|describe|edit|explain|get|label|patch|scale|wait|autoscale"
 # Between the words of a command, a comment or a string literal may continue on the next line.

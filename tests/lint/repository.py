@@ -12,6 +12,7 @@ PACKAGES = {
     "cli": "strandline_cli",
     "operator": "strandline_operator",
     "broker": "strandline_broker",
+    "cluster": "strandline_cluster",
     "tiered": "strandline_tiered",
 }
 _OTHER_PYTHON_FOLDERS = ("tests", "benchmarks", "docs", "examples", "e2e")

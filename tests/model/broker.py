@@ -14,8 +14,11 @@ from typing import NamedTuple, cast
 from tests.model.settings import Bounds, Switches
 from tests.model.state import NO_EPOCH, NO_VIEW, Broker, Fetch, Log, Progress, Record, Table
 
-from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState, ReplicaRef
-from strandline_broker.cluster.transitions import (
+from strandline_broker.log.epochs import LeaderEpochs
+from strandline_broker.replica.fetcher import truncation_offset
+from strandline_broker.replica.leadership import Leadership
+from strandline_cluster.model import NO_LEADER, BrokerIdentity, PartitionState, ReplicaRef
+from strandline_cluster.transitions import (
     RULES,
     FollowerProgress,
     depose,
@@ -26,9 +29,6 @@ from strandline_broker.cluster.transitions import (
     may_advance_high_watermark,
     shrink_isr,
 )
-from strandline_broker.log.epochs import LeaderEpochs
-from strandline_broker.replica.fetcher import truncation_offset
-from strandline_broker.replica.leadership import Leadership
 
 NOW = 0.0
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from tests.harness.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.leaving import is_retired, retirement_round
-from strandline_broker.cluster.model import ClusterState, Leaving
+from strandline_cluster.model import ClusterState, Leaving
 
 BROKER = 4
 ROUNDS = 3

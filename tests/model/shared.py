@@ -17,8 +17,8 @@ from tests.model.broker import identity
 from tests.model.settings import Bounds, Switches
 from tests.model.state import Fetch, Log, Shared, Table
 
-from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState
-from strandline_broker.cluster.transitions import ElectionResult, elect, react
+from strandline_cluster.model import NO_LEADER, BrokerIdentity, PartitionState
+from strandline_cluster.transitions import ElectionResult, elect, react
 
 Leases = tuple[tuple[int, ...], ...]
 

@@ -8,7 +8,7 @@ from tests.model.broker import BrokerMoves, Start, shortened
 from tests.model.settings import Bounds, Switches
 from tests.model.state import NO_EPOCH, NO_VIEW, Broker
 
-from strandline_broker.cluster.model import NO_LEADER
+from strandline_cluster.model import NO_LEADER
 
 
 class Starts:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeVar
 
-from strandline_broker.cluster.model import ReplicaRef
+from strandline_cluster.model import ReplicaRef
 
 T = TypeVar("T", bound=Hashable)
 

@@ -18,10 +18,10 @@ from tests.harness.schema_registry import FakeRegistry
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes import api
 
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import CLUSTER, new_object
-from strandline_operator.validation.schema import definitions
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import CLUSTER, new_object
+from strandline_cluster.validation.schema import definitions
 
 pytestmark = pytest.mark.package
 
@@ -98,8 +98,10 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
-    assert {f"strandline_operator/crds/{entry.plural}.yaml" for entry in definitions().values()} <= names
-    tracked = run("git", "ls-files", "cli", "operator", "broker", "tiered", folder=REPOSITORY).split()
+    assert {f"strandline_cluster/crds/{entry.plural}.yaml" for entry in definitions().values()} <= names
+    tracked = run(
+        "git", "ls-files", "cli", "operator", "broker", "cluster", "tiered", folder=REPOSITORY
+    ).split()
     assert {name.partition("/")[2] for name in tracked} <= names
 
 

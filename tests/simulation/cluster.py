@@ -16,7 +16,7 @@ from tests.simulation.seams import SimClock
 from tests.simulation.store import MemoryStore, StoreFaults, StorePath
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     PARTITION_SET,
@@ -25,8 +25,8 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.suspension import Suspension, suspension_of
+from strandline_cluster.store import Unavailable
+from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove, member_count
 from strandline_operator.controller.users import UserController

@@ -17,8 +17,6 @@ from tests.simulation.schedule import Step
 from tests.simulation.tiering_mutants import TIERING_MUTANTS
 from tests.simulation.transaction_mutants import TRANSACTION_MUTANTS
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.transitions import RULES
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.log.log import SyncWork
 from strandline_broker.log.producers import ProducerState
@@ -27,6 +25,8 @@ from strandline_broker.replica.fetcher import LeaderFetcher
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import Partition
+from strandline_cluster import transitions
+from strandline_cluster.transitions import RULES
 
 
 def _sync_nothing() -> list[Patch]:

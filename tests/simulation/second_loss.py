@@ -23,7 +23,12 @@ from tests.harness.raw_client import PRODUCE_V, batch, produce, row
 from tests.simulation import store as cluster_store
 from tests.simulation.mutant import Patch
 
-from strandline_broker.cluster.model import (
+from strandline_broker.tiering import cluster_recorder
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.restore import procedure, source
+from strandline_cli.restore.runner import Attempt, Platform
+from strandline_cluster.acl import AclRule
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -33,13 +38,8 @@ from strandline_broker.cluster.model import (
     ClusterState,
     new_object,
 )
-from strandline_broker.cluster.restore_status import ANNOTATION_RESTORE, RestorePhase, RestoreStatus
-from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, client_key
-from strandline_broker.security.acl import AclRule
-from strandline_broker.tiering import cluster_recorder
-from strandline_broker.wire.apis import ApiKey
-from strandline_cli.restore import procedure, source
-from strandline_cli.restore.runner import Attempt, Platform
+from strandline_cluster.restore_status import ANNOTATION_RESTORE, RestorePhase, RestoreStatus
+from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_operator.controller.flush import request_flush
 from strandline_tiered.cluster_catalog import register_restore
 from strandline_tiered.restore import read_cluster

@@ -48,9 +48,9 @@ from tests.simulation.seats import STATE_PARTITIONS
 from tests.simulation.tiers import Tiers
 from tests.simulation.transactions import Transactions
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import iter_records
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 
 HEALTHY_WITHIN_S = 60.0
 _LOOK_S = 0.5

@@ -18,9 +18,9 @@ from typing import TypeVar
 from tests.simulation.network import Links
 from tests.simulation.store_server import Change, StoreServer, event_of
 
-from strandline_broker.cluster.model import Object
-from strandline_broker.cluster.object_rules import check_kind
-from strandline_broker.cluster.store import (
+from strandline_cluster.model import Object
+from strandline_cluster.object_rules import check_kind
+from strandline_cluster.store import (
     Event,
     Gone,
     Label,

@@ -14,9 +14,10 @@ from typing import NamedTuple
 
 import orjson
 
-from strandline_broker.cluster import object_rules
-from strandline_broker.cluster.model import KINDS, Object
-from strandline_broker.cluster.store import (
+from strandline_broker.seams.randomness import new_uuid
+from strandline_cluster import object_rules
+from strandline_cluster.model import KINDS, Object
+from strandline_cluster.store import (
     AlreadyExists,
     Event,
     EventType,
@@ -29,7 +30,6 @@ from strandline_broker.cluster.store import (
     Test,
     Validator,
 )
-from strandline_broker.seams.randomness import new_uuid
 
 
 class Change(NamedTuple):

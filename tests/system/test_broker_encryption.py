@@ -15,10 +15,10 @@ from tests.harness.in_process import run_on_real_time, until
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.authentication.peer_tls import KEY_FILE, make_key
-from strandline_broker.cluster.model import LEASE, BrokerLease
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.cold import encode_request
+from strandline_cluster.model import LEASE, BrokerLease
+from strandline_cluster.sqlite_store import SqliteStore
 
 INTERNAL = "INTERNAL"
 HELLO = encode_request(ApiKey.SASL_HANDSHAKE, 1, 1, "stranger", {"mechanism": "SCRAM-SHA-256"})

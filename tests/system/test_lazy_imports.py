@@ -60,7 +60,7 @@ def token_file(tmp_path):
                 "orjson",
                 "sqlite3",
                 "yaml",
-                "strandline_broker.cluster.model",
+                "strandline_cluster.model",
             },
             id="client-commands",
         ),

@@ -21,11 +21,11 @@ from tests.harness.in_process import cluster, leads, run_on_real_time, running, 
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 
 from strandline_broker import limits
-from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.restore_points import points_of
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 ROOT = Path(__file__).resolve().parents[2]

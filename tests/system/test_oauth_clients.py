@@ -25,10 +25,10 @@ from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_broker import audit
 from strandline_broker.api.brokers import live_brokers
-from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
 from strandline_broker.server.broker import Broker
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import ACCESS_RULES, AccessRules
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)  # of importlib.resources, by kafka-python

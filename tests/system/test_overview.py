@@ -15,11 +15,11 @@ from tests.harness.group_requests import ask, commit_body, coordinator, rows
 from tests.harness.in_process import eventually, run_on_real_time
 from tests.harness.trio import TOPIC, Trio, trio
 
-from strandline_broker.cluster.model import REBALANCE, Move, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.monitoring.overview import REQUEST_TIMEOUT_S, TTL_PER_BUILD_TIME
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import REBALANCE, Move, new_object
 
 GROUP = "<img src=x onerror=alert(1)>"
 

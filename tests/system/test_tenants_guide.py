@@ -10,9 +10,9 @@ from tests.harness.pages import ROOT, commands, run
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
-from strandline_broker.cluster.model import TOPIC, USER
 from strandline_cli.store.layout import open_store
 from strandline_cli.store.summary import condition
+from strandline_cluster.model import TOPIC, USER
 
 pytestmark = pytest.mark.long_running
 

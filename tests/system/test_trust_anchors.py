@@ -13,8 +13,8 @@ from tests.harness.net import idle_clock
 from tests.harness.net.certificates import Authority
 
 from strandline_broker.authentication.token_issuer import _trust
-from strandline_broker.cluster.kubernetes_access import _tls
 from strandline_broker.net.tls import TlsConfig, server_context
+from strandline_cluster.kubernetes_access import _tls
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.s3_client import S3Config
 from strandline_tiered.s3_store import S3Store

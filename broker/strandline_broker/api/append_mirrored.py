@@ -24,7 +24,6 @@ from strandline_broker.log import mirrored
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.partition import Recovery
-from strandline_broker.security.quotas import Limit
 from strandline_broker.wire.append_mirrored import (
     QUERY,
     AppendMirroredResponse,
@@ -33,6 +32,7 @@ from strandline_broker.wire.append_mirrored import (
     encode_response,
 )
 from strandline_broker.wire.produce import new_result
+from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi

@@ -32,22 +32,16 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, Authorization
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.security.acl import (
-    CLUSTER_NAME,
-    OPERATIONS,
-    Authorizer,
-    Operation,
-    ResourceType,
-    normal_host,
-)
+from strandline_broker.security.authorizer import Authorizer
+from strandline_cluster.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
+from strandline_cluster.model import ACCESS_RULES, CLUSTER, Authorization
 
 if TYPE_CHECKING:
     from strandline_broker.audit import AuditLog
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.net.connection import Connection
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
-from strandline_broker.cluster.view import ClusterCache
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
+from strandline_cluster.view import ClusterCache
 
 _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 

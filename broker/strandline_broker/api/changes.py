@@ -40,10 +40,14 @@ from strandline_broker.api.topics import (
     read_topic,
     remaining_capacity,
 )
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_broker.security.quotas import MAX_QUOTAS
+from strandline_cluster import transitions
+from strandline_cluster.acl import AclRule
+from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLIENT_QUOTAS_MANAGER,
     CLUSTER_STATE,
@@ -62,8 +66,9 @@ from strandline_broker.cluster.model import (
     access_rules_name,
     cluster_state_name,
 )
-from strandline_broker.cluster.patches import patch_partitions, patch_topic_epoch
-from strandline_broker.cluster.store import (
+from strandline_cluster.patches import patch_partitions, patch_topic_epoch
+from strandline_cluster.quotas import Entity, Limit, Quota
+from strandline_cluster.store import (
     AlreadyExists,
     Conflict,
     Invalid,
@@ -73,11 +78,7 @@ from strandline_broker.cluster.store import (
     Unavailable,
     retry_on_conflict,
 )
-from strandline_broker.cluster.view import ClusterCache, TopicView
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.limits import LimitReached
-from strandline_broker.security.acl import AclRule
-from strandline_broker.security.quotas import MAX_QUOTAS, Entity, Limit, Quota
+from strandline_cluster.view import ClusterCache, TopicView
 
 _Result = TypeVar("_Result")
 

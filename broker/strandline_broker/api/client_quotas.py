@@ -23,24 +23,17 @@ from datetime import timedelta
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.model import AccessRules, ClusterState
-from strandline_broker.cluster.tenancy import Tenant, Tenants, recorded_tenants, tenant_of_user
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.principals import spellings
-from strandline_broker.security.quotas import (
-    WHOLE_SECONDS,
-    Entity,
-    Limit,
-    Meter,
-    MeterPair,
-    Quota,
-    QuotaRegistry,
-)
+from strandline_broker.security.quotas import WHOLE_SECONDS, Meter, MeterPair, QuotaRegistry
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import AccessRules, ClusterState
+from strandline_cluster.quotas import Entity, Limit, Quota
+from strandline_cluster.tenancy import Tenant, Tenants, recorded_tenants, tenant_of_user
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
     from strandline_broker.net.connection import Connection
+    from strandline_cluster.view import Change, ClusterCache, ClusterView
 
 FIRST_STRICT_VERSION: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3, ApiKey.DELETE_TOPICS: 5}
 """The first version of each mutation that is rejected over the quota (KIP-599). Older versions are only delayed."""

@@ -47,22 +47,23 @@ from strandline_broker.api.changes import (
 )
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import check_min_isr
-from strandline_broker.cluster import broker_config, group_config, tenancy, topic_config
-from strandline_broker.cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
-from strandline_broker.cluster.formats import FORMAT_6
+from strandline_broker.cluster import group_config
 from strandline_broker.cluster.group_config import GROUP_CONFIGS
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.mirroring import (
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_cluster import broker_config, tenancy, topic_config
+from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.mirroring import (
     MIRROR_PROMOTED,
     MIRROR_SETTINGS,
     mirror_rejection,
     mirror_settings,
 )
-from strandline_broker.cluster.model import ALL_BROKERS, Topic
-from strandline_broker.cluster.store import Operation
-from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, TopicConfig
-from strandline_broker.cluster.view import TopicView
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_cluster.model import ALL_BROKERS, Topic
+from strandline_cluster.store import Operation
+from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, TopicConfig
+from strandline_cluster.view import TopicView
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection

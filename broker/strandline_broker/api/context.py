@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.cluster.view import ClusterView
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.apis import Registry
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.view import ClusterView
 
 if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access

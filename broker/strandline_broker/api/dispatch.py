@@ -53,9 +53,9 @@ from strandline_broker.api.held_requests import REQUESTED_PARTITIONS
 from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
-from strandline_broker.security.quotas import Limit
 from strandline_broker.wire import append_mirrored, cold
 from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
+from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi

@@ -37,13 +37,13 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.authorization import ConnectionPermissions
     from strandline_broker.api.fetch_watch import FetchWatch
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.leadership import Leadership
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierUpdate
+    from strandline_cluster.view import ClusterView
 
 NO_RECORDS = b""
 NO_REPLICA = -1

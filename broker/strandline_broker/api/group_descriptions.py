@@ -10,8 +10,8 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.requests import consumer_describe_error
 from strandline_broker.machine import Body
-from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.cold import encode_row
+from strandline_cluster.acl import ResourceType
 
 # Approximate microseconds of work between two pauses, for one member, and for each topic in its assignments.
 _SLICE_WORK = 3_000

@@ -19,16 +19,16 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import ALTER_TOPIC_CONFIGS, READ_TOPIC
 from strandline_broker.api.brokers import group_version, share_version
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE, PROMOTIONS_GROUP, checkpoint_group
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.group.requests import MAX_MESSAGE_LENGTH
 from strandline_broker.net.connection import Pending
 from strandline_broker.wire import cold
+from strandline_cluster.mirroring import MIRROR_SOURCE, PROMOTIONS_GROUP, checkpoint_group
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi, Request
-    from strandline_broker.cluster.view import ClusterCache
+    from strandline_cluster.view import ClusterCache
 
 logger = logging.getLogger(__name__)
 

@@ -27,13 +27,15 @@ from typing import Any
 
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerSettings
-from strandline_broker.cluster import tenancy, topic_config
-from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.leaving import placement_obstacle
-from strandline_broker.cluster.mirroring import mirror_rejection
-from strandline_broker.cluster.model import (
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached
+from strandline_cluster import tenancy, topic_config
+from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.mirroring import mirror_rejection
+from strandline_cluster.model import (
     CREATED_BY_KAFKA_ADMIN,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
@@ -46,13 +48,11 @@ from strandline_broker.cluster.model import (
     slug,
     topic_object_name,
 )
-from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, MAX_TEXT, format_assignment
-from strandline_broker.cluster.store import ClusterStore, NotFound, Operation
-from strandline_broker.cluster.topic_config import InvalidTopicConfig
-from strandline_broker.cluster.transitions import is_reassigning, target_of
-from strandline_broker.cluster.view import ClusterCache, TopicView
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.limits import LimitReached
+from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, MAX_TEXT, format_assignment
+from strandline_cluster.store import ClusterStore, NotFound, Operation
+from strandline_cluster.topic_config import InvalidTopicConfig
+from strandline_cluster.transitions import is_reassigning, target_of
+from strandline_cluster.view import ClusterCache, TopicView
 
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000

@@ -23,15 +23,14 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
-from strandline_broker.cluster.model import LEASE
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import SocketPeers
+from strandline_cluster.model import LEASE
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
 
     from strandline_broker.api.sasl import SaslAuthenticator
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.net.peers import Peers
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.network import Network
     from strandline_broker.security.users import Users
     from strandline_broker.tasks import Tasks
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

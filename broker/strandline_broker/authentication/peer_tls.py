@@ -29,15 +29,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.model import LEASE
 from strandline_broker.net.tls import NotTlsError
+from strandline_cluster.model import LEASE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from strandline_broker.cluster.model import BrokerLease
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.tasks import Tasks
+    from strandline_cluster.model import BrokerLease
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

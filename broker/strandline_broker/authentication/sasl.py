@@ -19,8 +19,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from strandline_broker.api.sasl import SaslAuthenticator, SaslSettings
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.user_credentials import SALT_SECRET, entries_of, read_credentials
 from strandline_broker.config.listeners import SASL_PLAINTEXT, ResolvedListener
 from strandline_broker.security.exchange import OAUTHBEARER, PLAIN
 from strandline_broker.security.users import (
@@ -32,18 +30,20 @@ from strandline_broker.security.users import (
     stored_users,
     users_of,
 )
-from strandline_broker.yaml_text import TextError, decode
+from strandline_cluster.store import Unavailable
+from strandline_cluster.user_credentials import SALT_SECRET, entries_of, read_credentials
+from strandline_cluster.yaml_text import TextError, decode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from strandline_broker.authentication.token_issuer import TokenIssuer
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.threads import Threads
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 _Signature = tuple[int, int, int]

@@ -23,10 +23,10 @@ from urllib.request import url2pathname
 import aiohttp
 import orjson
 
-from strandline_broker.cluster.kubernetes_access import Access, find_access, verify_like_kubectl
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.security.oauth import Verifier, parse_keys
+from strandline_cluster.kubernetes_access import Access, find_access, verify_like_kubectl
+from strandline_cluster.store import StoreError
 
 logger = logging.getLogger(__name__)
 KEYS_FILE: Final = "token-issuer.json"

@@ -1,1 +1,1 @@
-"""The cluster contract: objects, pure transitions and stores, shared with the operator."""
+"""The parts of the cluster contract that only brokers use. `strandline_cluster` has the shared parts."""

@@ -12,8 +12,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from strandline_broker.cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
-from strandline_broker.cluster.topic_config import TopicConfig as ConfigKey
+from strandline_cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
+from strandline_cluster.topic_config import TopicConfig as ConfigKey
 
 __all__ = ["FORMAT_6_CONFIGS", "GROUP_CONFIGS", "effective", "validate"]
 

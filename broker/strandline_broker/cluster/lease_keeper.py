@@ -21,10 +21,10 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import LEASE, MALFORMED, BrokerLease, BrokerPhase, Object
-from strandline_broker.cluster.store import (
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import LEASE, MALFORMED, BrokerLease, BrokerPhase, Object
+from strandline_cluster.store import (
     AlreadyExists,
     ClusterStore,
     Conflict,

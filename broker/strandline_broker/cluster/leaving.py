@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.lazy_partitions import may_list
+from strandline_cluster.lazy_partitions import may_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from strandline_broker.cluster.model import (
+    from strandline_cluster.model import (
         BrokerLease,
         Cluster,
         ClusterState,

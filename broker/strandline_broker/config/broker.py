@@ -18,14 +18,14 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-from strandline_broker.cluster.model import Authorization
-from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_number, suggest
 from strandline_broker.config.listeners import ListenerSettings, ResolvedListener, resolve
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.net.limits import MAX_FRAME_BYTES_CEILING, Limits
 from strandline_broker.security.exchange import OAUTHBEARER
 from strandline_broker.txn.config import TransactionConfig
+from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.model import Authorization
+from strandline_cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_number, suggest
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import Prices
 
@@ -1053,7 +1053,7 @@ def parse_setting(spelling: str, raw: object) -> dict[str, object]:
 def from_file(path: str | Path) -> dict[str, object]:
     """Return the keys of a YAML file. Raises ConfigError, OSError."""
     # Imported lazily, so that a broker without a file does not load the parser.
-    from strandline_broker.yaml_text import TextError, decode, load_documents
+    from strandline_cluster.yaml_text import TextError, decode, load_documents
 
     try:
         documents = [

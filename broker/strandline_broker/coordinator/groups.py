@@ -15,8 +15,6 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
 from strandline_broker.coordinator.end_offsets import EndOffsets
 from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
@@ -24,13 +22,14 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
+from strandline_cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
 
 if TYPE_CHECKING:
     import asyncio
     import random
     from collections.abc import Awaitable, Callable, Iterator
 
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.coordinator.share_lifecycle import ShareLifecycle
     from strandline_broker.coordinator.share_recovery import RestoredShareGroups
     from strandline_broker.coordinator.slot import Slot
@@ -50,6 +49,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Marker
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.state import ShareStateStore
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

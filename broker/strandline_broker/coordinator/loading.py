@@ -19,7 +19,6 @@ import gc
 import logging
 from typing import TYPE_CHECKING, Generic, Protocol, TypeAlias, cast
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.coordinator.slot import M, Phase, Slot
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.machine import Replayed
@@ -33,6 +32,7 @@ from strandline_broker.wire.batch import (
     read_end_txn_marker,
 )
 from strandline_broker.wire.produce import ProduceResult, new_result
+from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
     import random

@@ -22,9 +22,6 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
@@ -33,18 +30,21 @@ from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import Marker
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.produce import ProduceResult, new_result
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import NO_LEADER
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
     from uuid import UUID
 
-    from strandline_broker.cluster.view import ClusterView, TopicView
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.purged import PurgedPartitions
     from strandline_broker.machine import Body, Decision, Ticket
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.view import ClusterView, TopicView
 
 logger = logging.getLogger(__name__)
 

@@ -15,24 +15,24 @@ import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
-from strandline_broker.cluster.model import PARTITION_SET
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.net.peers import PeerError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import TRANSACTION_STATE
+from strandline_cluster.model import PARTITION_SET
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.producers import ProducerEntry
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 ORPHAN_CHECK_INTERVAL_S: Final = 2.0

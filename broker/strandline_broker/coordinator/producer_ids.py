@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Final
 
 import orjson
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
-from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Unavailable, retry_on_conflict
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
+from strandline_cluster.store import ClusterStore, Conflict, NotFound, Unavailable, retry_on_conflict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -14,24 +14,22 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, share_partition_for
-from strandline_broker.cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER
-from strandline_broker.cluster.patches import annotate_state
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.share_recovery import saved_states
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.share.coordinator.operations import DELETE, Operation, check_key
 from strandline_broker.share.coordinator.shard import Call, Environment, ShareShard
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE, share_partition_for
+from strandline_cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER
+from strandline_cluster.patches import annotate_state
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Iterable
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.machine import Body, Ticket
@@ -39,6 +37,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.coordinator.messages import Result
     from strandline_broker.share.state import SharePartitionKey
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 _REQUEST_TOPIC_EVERY_S: Final = 1.0

@@ -10,17 +10,17 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.share.lineage import with_epochs
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_tiered.share_ranges import decode_ranges
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from uuid import UUID
 
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.loading import SnapshotSource
+    from strandline_cluster.view import ClusterView
     from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot
 
 Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"

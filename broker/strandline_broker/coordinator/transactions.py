@@ -13,11 +13,6 @@ import logging
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE, partition_for
-from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
-from strandline_broker.cluster.patches import annotate_state
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.commit_hold import CommitHold
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.coordinator.purged import PurgedPartitions
@@ -28,18 +23,23 @@ from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import LimitReached
 from strandline_broker.txn.shard import TransactionShard, Unfinished, error_only
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import TRANSACTION_STATE, partition_for
+from strandline_cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
+from strandline_cluster.patches import annotate_state
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.markers import Job, WriteMarker
     from strandline_broker.machine import Decision, Effects, ProducerEpoch, Ticket, TxnPartition
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.txn.config import TransactionConfig
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 MAX_IDS = 200_000

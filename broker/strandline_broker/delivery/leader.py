@@ -23,7 +23,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
@@ -31,12 +30,12 @@ from strandline_broker.problems import Kind
 from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
 from strandline_broker.share.state import UNSET
+from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Mapping, Sequence
 
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.limits import RateLimitedLog
     from strandline_broker.problems import Problems
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState, ShareStateStore
     from strandline_broker.wire.fetch import Part
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
+    from strandline_cluster.view import ClusterView
 
 LEASE_S: Final = 0.5
 VERIFY_INTERVAL_S: Final = 30.0

@@ -25,13 +25,13 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.handlers.list_offsets import COUNT_FROM, LATEST
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE, is_copier_group_of
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import RecordCount, batch_limit
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

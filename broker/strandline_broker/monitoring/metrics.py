@@ -31,8 +31,6 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from strandline_broker import limits
-from strandline_broker.cluster.restore_points import points_of
-from strandline_broker.cluster.suspension import suspension_of
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.problem_report import count_problems
 from strandline_broker.monitoring.reports import TopicTier
@@ -41,10 +39,11 @@ from strandline_broker.problems import Tier
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.restore_points import points_of
+from strandline_cluster.suspension import suspension_of
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.view import ClusterCache
     from strandline_broker.monitoring.group_lag import Lags
     from strandline_broker.net.metrics import NetMetrics
     from strandline_broker.replica.partition import Partition
@@ -52,6 +51,7 @@ if TYPE_CHECKING:
     from strandline_broker.server.disk_space import DiskSpace
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_cluster.view import ClusterCache
 
 _Source = TypeVar("_Source")
 _COUNTER, _GAUGE, _INFO = CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily

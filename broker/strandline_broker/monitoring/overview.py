@@ -28,9 +28,12 @@ from urllib.parse import quote, urlencode
 import aiohttp
 import orjson
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import (
+from strandline_broker.errors import KafkaError
+from strandline_broker.monitoring import problem_report
+from strandline_broker.monitoring.group_lag import GroupLag
+from strandline_cluster import transitions
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import (
     MALFORMED,
     NO_LEADER,
     REBALANCE,
@@ -40,19 +43,16 @@ from strandline_broker.cluster.model import (
     RebalanceMode,
     http_endpoint,
 )
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.errors import KafkaError
-from strandline_broker.monitoring import problem_report
-from strandline_broker.monitoring.group_lag import GroupLag
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
-    from strandline_broker.cluster.model import Endpoint, Object
     from strandline_broker.monitoring.group_lag import Lags
     from strandline_broker.monitoring.reports import RateSampler
     from strandline_broker.replica.partition import Partition
     from strandline_broker.server.broker import Broker
+    from strandline_cluster.model import Endpoint, Object
 
 logger = logging.getLogger(__name__)
 

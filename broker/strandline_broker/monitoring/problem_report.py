@@ -15,7 +15,7 @@ from strandline_broker.problems import Kind, Problem, Problems, Tier
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from strandline_broker.cluster.view import ClusterCache
+    from strandline_cluster.view import ClusterCache
 
 RECORDS_LOST: Final = "RecordsLost"
 LOSS_SHOWN_MS: Final = 24 * 3_600_000

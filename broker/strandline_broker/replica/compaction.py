@@ -13,12 +13,12 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.formats import FORMAT_5
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, RemovalLimit
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.replica.leadership import CatchUp
 from strandline_broker.wire.batch import build_batch
+from strandline_cluster.formats import FORMAT_5
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -30,9 +30,9 @@ from strandline_broker.replica.throttle import TokenBucket
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from strandline_broker.cluster.model import PartitionState
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.throttle import ReplicationThrottle
+    from strandline_cluster.model import PartitionState
 
 UPDATE_INTERVAL_S: Final = 1.0
 """Time between two calls of `Copying.update`."""

@@ -32,8 +32,6 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.formats import FORMAT_6
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_producers
@@ -44,19 +42,21 @@ from strandline_broker.replica.remote import RemoteError, RemoteUnavailable, Tai
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.formats import FORMAT_6
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 
-    from strandline_broker.cluster.model import ReplicaRef
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.log.log import Log
     from strandline_broker.replica.copying import CopyLimit
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
     from strandline_broker.wire.fetch import FetchedPartition, FetchPartition, TierUpdate
+    from strandline_cluster.model import ReplicaRef
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 FetchKey = tuple[bytes, int]

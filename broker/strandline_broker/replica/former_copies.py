@@ -23,15 +23,15 @@ from uuid import UUID
 
 import orjson
 
-from strandline_broker.cluster.model import MALFORMED, NO_LEADER
-from strandline_broker.cluster.transitions import is_reassigning
 from strandline_broker.log.checksums import verified, with_checksum
+from strandline_cluster.model import MALFORMED, NO_LEADER
+from strandline_cluster.transitions import is_reassigning
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from strandline_broker.cluster.model import PartitionState, ReplicaRef
     from strandline_broker.seams.disk import Disk
+    from strandline_cluster.model import PartitionState, ReplicaRef
 
 logger = logging.getLogger(__name__)
 GIVEN_UP_FILE: Final = "given-up.json"

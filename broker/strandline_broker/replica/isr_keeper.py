@@ -28,11 +28,12 @@ from uuid import UUID
 
 import orjson
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.store import Conflict, Invalid, NotFound, StoreError, Unavailable
-from strandline_broker.cluster.transitions import (
+from strandline_broker.log.checksums import verified, with_checksum
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.store import Conflict, Invalid, NotFound, StoreError, Unavailable
+from strandline_cluster.transitions import (
     depose,
     grow_isr,
     hand_over,
@@ -42,19 +43,18 @@ from strandline_broker.cluster.transitions import (
     shrink_isr,
     step_down,
 )
-from strandline_broker.log.checksums import verified, with_checksum
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
-    from strandline_broker.cluster.model import BrokerIdentity, PartitionSet
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.transitions import Live
-    from strandline_broker.cluster.view import ClusterCache, ClusterView
     from strandline_broker.replica.leadership import Leadership
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.model import BrokerIdentity, PartitionSet
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.transitions import Live
+    from strandline_cluster.view import ClusterCache, ClusterView
 
 logger = logging.getLogger(__name__)
 TopicIdPartition = tuple[UUID, int]

@@ -29,7 +29,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.transitions import (
+from strandline_cluster.transitions import (
     FollowerProgress,
     high_watermark_replicas,
     may_advance_high_watermark,
@@ -39,8 +39,8 @@ from strandline_broker.cluster.transitions import (
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from strandline_broker.cluster.model import PartitionState, ReplicaRef
-    from strandline_broker.cluster.transitions import Live
+    from strandline_cluster.model import PartitionState, ReplicaRef
+    from strandline_cluster.transitions import Live
 
 MAX_ATTEMPTS = 8
 """Maximum number of ISR changes with an unknown outcome for one partition."""

@@ -27,11 +27,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.cluster.leaving import is_retired, retirement_round
-from strandline_broker.cluster.model import CLUSTER_STATE, ReplicaRef, format_partitions
-from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import DamageWatcher
@@ -42,12 +38,14 @@ from strandline_broker.replica.former_copies import may_delete
 from strandline_broker.replica.partition import Partition, Recovery, recovery_of
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.seams.threads import quick_switches
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
+from strandline_cluster.model import CLUSTER_STATE, ReplicaRef, format_partitions
+from strandline_cluster.transitions import effective_min_isr
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
-    from strandline_broker.cluster.model import PartitionState
-    from strandline_broker.cluster.view import ClusterCache, ClusterView, TopicView
     from strandline_broker.log.checkpoints import TopicPartition
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
@@ -56,6 +54,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.partition import FlushMode
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.model import PartitionState
+    from strandline_cluster.view import ClusterCache, ClusterView, TopicView
 
 logger = logging.getLogger(__name__)
 _LOGS_PER_PASS = 64

@@ -51,12 +51,12 @@ from strandline_broker.wire.produce import ProduceResult
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Iterable
 
-    from strandline_broker.cluster.model import PartitionState, ReplicaRef
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.log import Log
     from strandline_broker.log.producers import ProducerEntry, Verification
     from strandline_broker.replica.remote import RemoteLog, TailState
     from strandline_broker.seams.disk import FileSlice
+    from strandline_cluster.model import PartitionState, ReplicaRef
 
 logger = logging.getLogger(__name__)
 

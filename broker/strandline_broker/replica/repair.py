@@ -26,10 +26,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.cluster.model import PARTITION_SET
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.transitions import depose, renew_epoch, with_isr
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.log import DamageWatcher
@@ -47,14 +43,15 @@ from strandline_broker.replica.good_copies import (
 )
 from strandline_broker.replica.isr_keeper import WRITE_TIMEOUT_S
 from strandline_broker.wire.batch import iter_batches
+from strandline_cluster.model import PARTITION_SET
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.store import StoreError
+from strandline_cluster.transitions import depose, renew_epoch, with_isr
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from concurrent.futures import Executor
 
-    from strandline_broker.cluster.model import PartitionSet, PartitionState
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.log import Log
     from strandline_broker.log.segment import Segment
@@ -62,6 +59,9 @@ if TYPE_CHECKING:
     from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
+    from strandline_cluster.model import PartitionSet, PartitionState
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

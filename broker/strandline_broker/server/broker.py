@@ -39,10 +39,6 @@ from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
 from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
-from strandline_broker.cluster.formats import FORMAT_VERSION
-from strandline_broker.cluster.model import BrokerPhase, ReplicaRef
-from strandline_broker.cluster.suspension import suspension_of
-from strandline_broker.cluster.view import ClusterView
 from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
@@ -93,6 +89,10 @@ from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
 from strandline_broker.tiering.points.service import RestorePoints
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.model import BrokerPhase, ReplicaRef
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.view import ClusterView
 
 if TYPE_CHECKING:
     import random
@@ -102,7 +102,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.cluster.lease_keeper import LeaseThread
-    from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.share import ShareCoordinator
@@ -120,6 +119,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
     from strandline_broker.share.state import ShareStateStore
+    from strandline_cluster.store import ClusterStore
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)

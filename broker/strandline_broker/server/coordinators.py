@@ -12,20 +12,18 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.coordinator.markers import MarkerWriter
 from strandline_broker.coordinator.orphans import OrphanAborter
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import KafkaError
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_broker.coordinator.share import ShareCoordinator
@@ -36,6 +34,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.coordinator.shard import ShareShard
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 
 class Coordinators:

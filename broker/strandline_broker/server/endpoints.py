@@ -19,16 +19,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.model import Endpoint
 from strandline_broker.net.metrics import CloseReason
+from strandline_cluster.model import Endpoint
 
 if TYPE_CHECKING:
     import random
 
     from strandline_broker.authentication.inter_broker import InterBroker
     from strandline_broker.authentication.sasl import SaslService
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.config.listeners import ResolvedListener
     from strandline_broker.net.connection import Connection
@@ -36,6 +34,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.threads import Threads
     from strandline_broker.tasks import Tasks
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
     Guard = Callable[[Connection], None]
 

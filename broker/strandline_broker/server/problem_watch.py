@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
-    from strandline_broker.cluster.model import PartitionState
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks
+    from strandline_cluster.model import PartitionState
+    from strandline_cluster.view import ClusterView
 
 _UNWRITABLE: Final = "unwritable"
 _PRUNE_INTERVAL_S: Final = 60.0

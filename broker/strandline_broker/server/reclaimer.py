@@ -16,14 +16,14 @@ from __future__ import annotations
 import gc
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster import internal_topics, json_patch
 from strandline_broker.wire import primitives, produce
+from strandline_cluster import internal_topics, json_patch
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from uuid import UUID
 
-    from strandline_broker.cluster.view import ClusterView
+    from strandline_cluster.view import ClusterView
 
 CHECK_INTERVAL_S: Final = 10.0
 MIN_PURGED_TOPICS: Final = 32

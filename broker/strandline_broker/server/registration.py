@@ -16,9 +16,10 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.formats import FORMAT_VERSION
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, micro_time
-from strandline_broker.cluster.model import (
+from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.model import (
     ACCESS_RULES,
     PARTITION_SET,
     BrokerLease,
@@ -26,20 +27,19 @@ from strandline_broker.cluster.model import (
     Endpoint,
     format_partitions,
 )
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
+from strandline_cluster.store import Unavailable
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Iterable
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.endpoints import Advertised
     from strandline_broker.server.volume import Volume
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 STALE_AFTER_S: Final = 2.0

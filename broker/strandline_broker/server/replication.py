@@ -13,8 +13,6 @@ from uuid import UUID
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
-from strandline_broker.cluster.model import ReplicaRef
-from strandline_broker.cluster.transitions import effective_min_isr, is_available_without, removable_followers
 from strandline_broker.replica.copying import Copying, CopyLimit, Standing, standing
 from strandline_broker.replica.fetcher import Fetchers, FetchSettings
 from strandline_broker.replica.former_copies import FormerCopies
@@ -22,14 +20,13 @@ from strandline_broker.replica.isr_keeper import ATTEMPTS_FILE, IsrKeeper, decod
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.replica.throttle import FOLLOWER_REPLICAS, LEADER_REPLICAS, ReplicationThrottle
+from strandline_cluster.model import ReplicaRef
+from strandline_cluster.transitions import effective_min_isr, is_available_without, removable_followers
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
-    from strandline_broker.cluster.model import BrokerIdentity, PartitionState
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterCache, ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.peers import Peers
@@ -39,6 +36,9 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.server.volume import Volume
+    from strandline_cluster.model import BrokerIdentity, PartitionState
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterCache, ClusterView
 
 logger = logging.getLogger(__name__)
 

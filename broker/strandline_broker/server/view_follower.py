@@ -16,13 +16,11 @@ import dataclasses
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.broker_config import for_broker
 from strandline_broker.config.broker import INT_MAX
 from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
+from strandline_cluster.broker_config import for_broker
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.model import ClusterState
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.server import Server
@@ -30,6 +28,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.disk_health import DiskHealthWatch
     from strandline_broker.server.replication import Throttles
+    from strandline_cluster.model import ClusterState
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

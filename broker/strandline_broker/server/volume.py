@@ -27,25 +27,25 @@ from uuid import UUID
 
 import orjson
 
-from strandline_broker.cluster.model import CLUSTER_STATE, MALFORMED, ClusterState, cluster_state_name
-from strandline_broker.cluster.store import NotFound, Unavailable
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.log.names import parse_log_directory
 from strandline_broker.seams.randomness import new_id, new_uuid
+from strandline_cluster.model import CLUSTER_STATE, MALFORMED, ClusterState, cluster_state_name
+from strandline_cluster.store import NotFound, Unavailable
+from strandline_cluster.view import ClusterCache
 from strandline_tiered.bucket_location import BucketLocation
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.seams.disk import Disk
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 META_FILE = "meta.json"

@@ -15,7 +15,6 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
@@ -30,6 +29,7 @@ from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
 from strandline_broker.wire.fetch import TierStart
+from strandline_cluster.backoff import Backoff
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import ClaimName, ManifestName
 from strandline_tiered.manifest import Entry

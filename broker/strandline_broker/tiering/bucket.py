@@ -20,7 +20,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_broker.config.broker import DIRECTORY_PREFIX
 from strandline_broker.errors import IdentityError, KafkaError
 from strandline_broker.problems import Problems
@@ -34,6 +33,7 @@ from strandline_broker.tiering.compacted import bytes_from, expired_below
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
+from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.counting_store import CountingStore
 from strandline_tiered.effects import BucketEffects
@@ -51,8 +51,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Collection, Iterable, Iterator
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
     from strandline_broker.replica.isr_keeper import TopicIdPartition
@@ -63,6 +61,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.threads import Threads
     from strandline_broker.tasks import Tasks
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
     from strandline_tiered.counting_store import RequestCounts
     from strandline_tiered.object_store import ObjectStore
     from strandline_tiered.offsets_snapshot import OffsetsSnapshot

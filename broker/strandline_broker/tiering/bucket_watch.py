@@ -16,9 +16,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.lease_keeper import LeaseLost, micro_time
-from strandline_broker.cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
 from strandline_broker.problems import Kind
 from strandline_broker.tasks import in_groups
+from strandline_cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
 from strandline_tiered.object_store import NoSuchObject, ObjectStoreError, Rejected
 from strandline_tiered.probe import PROBE_PREFIX
 from strandline_tiered.protocol import ArchiverPhase

@@ -18,17 +18,19 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.flush import (
+from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.tiering.flush_duties import DutyTable
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.flush import (
     FlushPhase,
     FlushState,
     flush_of,
     is_being_purged,
 )
-from strandline_broker.cluster.flush import problems as flush_problems
-from strandline_broker.cluster.formats import FORMAT_6
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import (
+from strandline_cluster.flush import problems as flush_problems
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import (
     ACCESS_RULES,
     ALL_BROKERS,
     CLIENT_QUOTAS_MANAGER,
@@ -40,10 +42,8 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     Topic,
 )
-from strandline_broker.cluster.store import StoreError, Unavailable
-from strandline_broker.cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
-from strandline_broker.problems import Kind, Problems, Tier
-from strandline_broker.tiering.flush_duties import DutyTable
+from strandline_cluster.store import StoreError, Unavailable
+from strandline_cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
 from strandline_tiered.cluster_record import (
     REFRESH_INTERVAL_MS,
     BlockedFlush,
@@ -62,12 +62,12 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from uuid import UUID
 
-    from strandline_broker.cluster.flush import Duties
-    from strandline_broker.cluster.model import Cluster
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.flush import Duties
+    from strandline_cluster.model import Cluster
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import Change, ClusterView
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,10 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.flush import (
+from strandline_broker.cluster.lease_keeper import LeaseLost
+from strandline_broker.tiering.flush_duties import DutyTable
+from strandline_broker.tiering.flush_progress import FlushProgress, has_unflushed_writes
+from strandline_cluster.flush import (
     ANNOTATION_DELETION_MARKED,
     MAX_OPTED_OUT,
     MAX_PROBLEM_LENGTH,
@@ -28,8 +31,7 @@ from strandline_broker.cluster.flush import (
     request_of,
     to_annotation,
 )
-from strandline_broker.cluster.lease_keeper import LeaseLost
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     ACCESS_RULES,
     ANNOTATION_FLUSH_STATE,
     CLUSTER,
@@ -39,10 +41,8 @@ from strandline_broker.cluster.model import (
     ClusterState,
     cluster_state_name,
 )
-from strandline_broker.cluster.patches import annotate_state, swap_annotation
-from strandline_broker.cluster.store import Conflict, StoreError, Unavailable
-from strandline_broker.tiering.flush_duties import DutyTable
-from strandline_broker.tiering.flush_progress import FlushProgress, has_unflushed_writes
+from strandline_cluster.patches import annotate_state, swap_annotation
+from strandline_cluster.store import Conflict, StoreError, Unavailable
 from strandline_tiered.envelope import UnsupportedVersion
 from strandline_tiered.flush_digest import combine, format_digest
 from strandline_tiered.object_store import ObjectStoreError
@@ -51,12 +51,12 @@ if TYPE_CHECKING:
     import random
 
     from strandline_broker.cluster.lease_keeper import LeaseKeeper
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
     from strandline_broker.tiering.points.writer import PointWriter
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.flush import join_duties, slice_duties
-from strandline_broker.cluster.lazy_partitions import in_steps, may_list
+from strandline_cluster.flush import join_duties, slice_duties
+from strandline_cluster.lazy_partitions import in_steps, may_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from strandline_broker.cluster.flush import Duties, SliceDuties
-    from strandline_broker.cluster.model import PartitionSet
-    from strandline_broker.cluster.view import ClusterCache
+    from strandline_cluster.flush import Duties, SliceDuties
+    from strandline_cluster.model import PartitionSet
+    from strandline_cluster.view import ClusterCache
 
 _DIGESTED_PER_STEP: Final = 2_000
 

@@ -11,15 +11,14 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.flush import FlushReport, describe, uploads_records
-from strandline_broker.cluster.internal_topics import SNAPSHOT_TOPICS
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica.partition import Marker, Recovery
+from strandline_cluster.flush import FlushReport, describe, uploads_records
+from strandline_cluster.internal_topics import SNAPSHOT_TOPICS
 from strandline_tiered.flush_digest import combine, format_digest, partition_digest
 from strandline_tiered.protocol import ArchiverPhase
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.flush import Duties, Duty, FlushState
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
+    from strandline_cluster.flush import Duties, Duty, FlushState
 
 MAX_REPORTED_PROBLEMS = 5
 _SLICE_S = 0.002

@@ -24,12 +24,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_tiered.flush_digest import offsets_digest
 from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import collect_offsets, problem_of

@@ -27,10 +27,10 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
-from strandline_broker.cluster.transitions import target_of
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
+from strandline_cluster.transitions import target_of
 from strandline_tiered.keys import TopicKeys, TopicManifestName
 from strandline_tiered.newest_objects import (
     collect_topic_manifests,
@@ -47,9 +47,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
     from uuid import UUID
 
-    from strandline_broker.cluster.model import BrokerLease
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.model import BrokerLease
+    from strandline_cluster.view import Change, ClusterView
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)

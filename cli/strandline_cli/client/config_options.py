@@ -81,7 +81,7 @@ def incremental_changes(wanted: Mapping[str, str | None]) -> list[ConfigEntry]:
 
 def _in_base_unit(key: str, text: str) -> str:
     """Convert a value such as `7 days` or `1GiB` to the number that every cluster accepts. Other text is unchanged."""
-    from strandline_broker.cluster.topic_config import Unit, parse_whole_number
+    from strandline_cluster.topic_config import Unit, parse_whole_number
 
     unit = Unit.of(key)
     short = re.sub(

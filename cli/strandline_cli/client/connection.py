@@ -341,7 +341,7 @@ class Target:
         """
         from confluent_kafka import Consumer
 
-        from strandline_broker.security.acl import GROUPLESS_CONSUMER
+        from strandline_cluster.acl import GROUPLESS_CONSUMER
 
         own = {
             "enable.auto.commit": bool(group),
@@ -423,8 +423,8 @@ def _reason(text: str) -> str:
 
 async def _stored_addresses(data_dir: Path, protocol: str) -> str:
     """Return the addresses of the listener that is named after the protocol, or else those of PLAINTEXT."""
-    from strandline_broker.cluster.model import LEASE
     from strandline_cli.store import summary
+    from strandline_cluster.model import LEASE
 
     async with open_store(data_dir) as store:
         leases = summary.read_leases((await store.list(LEASE))[0])
@@ -562,7 +562,7 @@ def no_topic(
     client: AdminClient | Producer, name: str, *, advise_creation: bool = False
 ) -> UnknownTopicError:
     """Return the error for a topic that does not exist."""
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     # The topic may have been created since the failed request, and must not be suggested in place of itself.
     known = client.list_topics(timeout=TIMEOUT_S).topics.keys() - {name}
@@ -621,7 +621,7 @@ def _group_names(admin: AdminClient) -> list[str]:
 
 
 async def _stored_names(data_dir: Path, kind: str) -> list[str]:
-    from strandline_broker.cluster.model import LEASE, PARTITION_SET, BrokerLease, PartitionSet
+    from strandline_cluster.model import LEASE, PARTITION_SET, BrokerLease, PartitionSet
 
     async with open_store(data_dir) as store:
         if kind == "brokers":

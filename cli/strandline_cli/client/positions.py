@@ -16,7 +16,7 @@ import click
 
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
 from strandline_cli.output import warn
-from strandline_operator.validation.quantity import format_time, parse_duration_ms
+from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import click
 
-from strandline_broker.security.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
 from strandline_cli.client.admin import python_client
 from strandline_cli.client.admin.acls import Acl, create_acls, delete_acls, list_acls
 from strandline_cli.client.connection import Target, cluster_options, names_of
@@ -27,6 +26,7 @@ from strandline_cli.output import (
     warn,
     yes_option,
 )
+from strandline_cluster.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
 
 Command = Callable[..., Any]
 _COLUMNS: Final = ("PRINCIPAL", "RESOURCE", "NAME", "PATTERN", "OPERATION", "PERMISSION", "HOST")
@@ -221,8 +221,8 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
 
 async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:
     """Return the Cluster's super users, or None if it has no `spec.authorization`."""
-    from strandline_broker.cluster.model import CLUSTER, Cluster
     from strandline_cli.store.layout import open_store
+    from strandline_cluster.model import CLUSTER, Cluster
 
     async with open_store(data_dir) as store:
         clusters, _ = await store.list(CLUSTER)

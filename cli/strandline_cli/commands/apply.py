@@ -13,8 +13,6 @@ from pathlib import Path
 
 import click
 
-from strandline_broker.cluster.model import LEASE, TOPIC, USER, User
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_cli.commands.words import files
 from strandline_cli.output import safe, warn
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
@@ -27,7 +25,9 @@ from strandline_cli.store.applying import (
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cli.store.summary import read_leases
-from strandline_operator.validation.manifests import (
+from strandline_cluster.model import LEASE, TOPIC, USER, User
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.validation.manifests import (
     MAX_FILE_BYTES,
     Document,
     FolderContent,

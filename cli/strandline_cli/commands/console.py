@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 
 import click
 
-from strandline_broker.cluster.store import StoreError
 from strandline_cli.client.connection import Target, cluster_options
 from strandline_cli.console import address, skipping
 from strandline_cli.console.objects import StoreObjects
@@ -21,6 +20,7 @@ from strandline_cli.console.status import BrokerStatus
 from strandline_cli.schemas.codec import Codec
 from strandline_cli.schemas.options import registry_options
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir
+from strandline_cluster.store import StoreError
 
 
 def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
@@ -120,11 +120,11 @@ async def _open_objects(
     """Open the cluster store that the options name, if any. Raises ClickException."""
     try:
         if cluster_name is not None:
-            from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+            from strandline_cluster.kubernetes_store import open_kubernetes_store
 
             return StoreObjects(await open_kubernetes_store(namespace), cluster_name)
         if local:
-            from strandline_broker.cluster.sqlite_store import SqliteStore
+            from strandline_cluster.sqlite_store import SqliteStore
 
             store = SqliteStore(DataDir(target.existing_data_dir).store_file)
             return StoreObjects(store, await store.cluster_name(CLUSTER_NAME))

@@ -44,7 +44,7 @@ from strandline_cli.output import printable, warn
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.options import key_type_option, registry_options
 from strandline_cli.schemas.records import Decoder, Part, json_line
-from strandline_operator.validation.quantity import format_time
+from strandline_cluster.validation.quantity import format_time
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -66,7 +66,7 @@ class _Columns(click.ParamType[tuple[str, ...]]):
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
         """Parse a list such as `key,offset`."""
-        from strandline_operator.validation.schema import did_you_mean
+        from strandline_cluster.validation.schema import did_you_mean
 
         if isinstance(value, tuple):
             return value

@@ -225,7 +225,7 @@ def _group_to_reset(
 
 
 def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     if group.state == DEAD:
         suggestion = did_you_mean(group.name, cluster.listings())

@@ -239,7 +239,7 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
 
 def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed: Sequence[str]) -> None:
     """Brokers accept the removal of any key, so a misspelled one would go unnoticed."""
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     # AlterConfigs implies DescribeConfigs.
     configs, _ = describe_configs(admin, names if removed else (), check_permission=False)

@@ -14,25 +14,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import (
-    CLUSTER,
-    CLUSTER_STATE,
-    KINDS,
-    LEASE,
-    MALFORMED,
-    PARTITION_SET,
-    REBALANCE,
-    TOPIC,
-    BrokerLease,
-    Cluster,
-    ClusterState,
-    Object,
-    PartitionSet,
-    Rebalance,
-)
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import NotFound
 from strandline_cli.client.connection import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
@@ -48,6 +29,25 @@ from strandline_cli.output import (
 from strandline_cli.store import summary
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.namespaces import namespaced_objects
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    KINDS,
+    LEASE,
+    MALFORMED,
+    PARTITION_SET,
+    REBALANCE,
+    TOPIC,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    Object,
+    PartitionSet,
+    Rebalance,
+)
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import NotFound
 from strandline_operator.controller.conditions import Reason, plural
 
 Command = Callable[..., Any]

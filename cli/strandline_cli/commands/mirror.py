@@ -16,8 +16,6 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from strandline_broker import yaml_text
-from strandline_broker.cluster.model import API_VERSION
 from strandline_cli.client.connection import Command, Target, cluster_options, target_of
 from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
@@ -41,7 +39,9 @@ from strandline_cli.output import (
     warn,
     yes_option,
 )
-from strandline_operator.validation.quantity import size as format_bytes
+from strandline_cluster import yaml_text
+from strandline_cluster.model import API_VERSION
+from strandline_cluster.validation.quantity import size as format_bytes
 
 T = TypeVar("T")
 logger = logging.getLogger("strandline_cli.mirror")
@@ -174,7 +174,7 @@ def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
 
 
 def _topic_manifest(topic: PlannedTopic, reference: object) -> dict[str, Any]:
-    from strandline_broker.cluster.model.names import topic_object_name
+    from strandline_cluster.model.names import topic_object_name
 
     name = topic_object_name(topic.name)
     spec = {"clusterRef": reference} if reference else {}

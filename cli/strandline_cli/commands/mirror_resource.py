@@ -15,8 +15,6 @@ from typing import TypeVar
 
 import click
 
-from strandline_broker.cluster.model import MIRROR, Object
-from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.endpoint import Endpoint
@@ -24,9 +22,11 @@ from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.spec import MirrorSpec
 from strandline_cli.output import WIDE, confirm, print_object, printable, warn
+from strandline_cluster.model import MIRROR, Object
+from strandline_cluster.store import ClusterStore, NotFound, StoreError
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.mirror_status import STALE_AFTER_S
 from strandline_operator.kubernetes.mirror_pod import SECRETS_DIRECTORY
-from strandline_operator.validation.quantity import parse_time_ms
 
 T = TypeVar("T")
 
@@ -136,7 +136,7 @@ def _print(mirror: Object, output: str) -> None:
 
 
 def _with_store(namespace: str | None, work: Callable[[ClusterStore], Awaitable[T]]) -> T:
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     async def run() -> T:
         store = await open_kubernetes_store(namespace)

@@ -15,7 +15,11 @@ from typing import Any
 
 import click
 
-from strandline_broker.cluster.model import (
+from strandline_cli.commands.words import Kinds
+from strandline_cli.output import WIDE, format_table, listed, output_option, print_object, printable
+from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.store.namespaces import namespace_option, store_in
+from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     KINDS,
@@ -26,14 +30,10 @@ from strandline_broker.cluster.model import (
     Object,
     User,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Conflict, NotFound
-from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
-from strandline_broker.cluster.user_credentials import entries_of, read_credentials
-from strandline_cli.commands.words import Kinds
-from strandline_cli.output import WIDE, format_table, listed, output_option, print_object, printable
-from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
-from strandline_cli.store.namespaces import namespace_option, store_in
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Conflict, NotFound
+from strandline_cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_cluster.user_credentials import entries_of, read_credentials
 
 _BUILT_IN = {
     "topics": "Topics.",
@@ -213,7 +213,7 @@ def _delete(kind: str) -> click.Command:
 
 async def _find(store: SqliteStore, kind: str, names: Sequence[str], namespace: str) -> list[Object]:
     """Return the objects with these names, or all objects. Raises ClickException if a name is unknown."""
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     known = {obj["metadata"]["name"]: obj for obj in (await store.list(kind))[0]}
     wanted = dict.fromkeys(name.removeprefix(f"{kind.lower()}/") for name in names)

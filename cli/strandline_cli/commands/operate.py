@@ -31,8 +31,8 @@ def operator(liveness: str, log_level: str) -> None:
     Settings come from STRANDLINE_OPERATOR_<NAME>. The operator uses the pod's service account,
     or else $KUBECONFIG.
     """
-    from strandline_broker.cluster.kubernetes_access import AccessError, find_access
     from strandline_broker.seams.collector import raise_gc_threshold
+    from strandline_cluster.kubernetes_access import AccessError, find_access
     from strandline_operator.kubernetes.blueprint import OperatorSettings, SettingsError
 
     if liveness and not liveness.startswith("http://"):

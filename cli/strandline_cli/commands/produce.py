@@ -233,7 +233,7 @@ def _describe(admin: AdminClient, topic: str) -> Any:
 
 
 def _note_creation(admin: AdminClient, topic: str) -> None:
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     others = admin.list_topics(timeout=TIMEOUT_S).topics.keys() - {topic}
     click.echo(printable(f"created topic {topic}{did_you_mean(topic, others)}"), err=True)
@@ -515,7 +515,7 @@ def _header(text: str) -> tuple[str, str | bytes | None]:
 
 def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> Record:
     """Parse a line in the format of `consume --json`. Raises InputError or SchemaError."""
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     try:
         found = exact_json.loads(line)

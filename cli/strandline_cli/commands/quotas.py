@@ -16,7 +16,7 @@ from strandline_cli.client.connection import Target, cluster_options
 from strandline_cli.client.denials import needs
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import WIDE, output_option, print_object, print_table, printable, warn
-from strandline_operator.validation.quantity import size
+from strandline_cluster.validation.quantity import size
 
 Command = Callable[..., Any]
 _TYPES: Final = ("user", "client-id", "ip")
@@ -70,7 +70,7 @@ def parse_key(text: str) -> str:
 
 def parse_limit(assignment: str) -> tuple[str, float]:
     """Parse a limit such as `producer_byte_rate=1MiB/s` or `request_percentage=25%`. Raises UsageError."""
-    from strandline_broker.cluster.topic_config import Unit, parse_whole_number
+    from strandline_cluster.topic_config import Unit, parse_whole_number
 
     name, _, text = assignment.partition("=")
     key = parse_key(name)

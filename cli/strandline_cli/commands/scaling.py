@@ -17,8 +17,16 @@ from typing import Any
 
 import click
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import (
+from strandline_cli.client.connection import names_of
+from strandline_cli.commands.inspect import read_slices, store_options, with_store
+from strandline_cli.output import MACHINE_FORMATS, format_table, print_object
+from strandline_cli.store import summary
+from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
+from strandline_cli.store.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
+from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
+from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
@@ -35,20 +43,12 @@ from strandline_broker.cluster.model import (
     http_endpoint,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, retry_on_conflict
-from strandline_cli.client.connection import names_of
-from strandline_cli.commands.inspect import read_slices, store_options, with_store
-from strandline_cli.output import MACHINE_FORMATS, format_table, print_object
-from strandline_cli.store import summary
-from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
-from strandline_cli.store.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
-from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
-from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import AlreadyExists, Conflict, NotFound, retry_on_conflict
+from strandline_cluster.validation.manifests import validate
+from strandline_cluster.validation.quantity import size
+from strandline_cluster.validation.schema import ManifestError
 from strandline_operator.controller.conditions import Reason
-from strandline_operator.validation.manifests import validate
-from strandline_operator.validation.quantity import size
-from strandline_operator.validation.schema import ManifestError
 
 POLL_INTERVAL_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import click
 
-from strandline_broker.cluster.model import TOPIC, Object, Topic
-from strandline_broker.cluster.store import Conflict, NotFound
 from strandline_cli.commands.inspect import read_slices
 from strandline_cli.output import warn
 from strandline_cli.store import summary
 from strandline_cli.store.layout import open_store
+from strandline_cluster.model import TOPIC, Object, Topic
+from strandline_cluster.store import Conflict, NotFound
 from strandline_operator.controller.conditions import Reason
 
 

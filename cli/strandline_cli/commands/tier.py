@@ -24,7 +24,7 @@ from strandline_cli.output import (
     print_object,
 )
 from strandline_cli.store.summary import time_of
-from strandline_operator.validation.quantity import size
+from strandline_cluster.validation.quantity import size
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
@@ -229,7 +229,7 @@ def restore(
     to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
     cluster with the same bucket. Each partition continues after its last restored record.
     """
-    from strandline_broker.cluster.restore_status import RecoveryTarget
+    from strandline_cluster.restore_status import RecoveryTarget
     from strandline_tiered.restore_plan import Choice
 
     in_kubernetes = namespace is not None or cluster_name is not None

@@ -27,9 +27,9 @@ def bootstrap(
     source_ca_file: str | None,
 ) -> None:
     """Perform the restore that a Cluster's spec.bootstrap requests, and then wait for SIGTERM."""
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
-    from strandline_broker.cluster.store import StoreError
     from strandline_cli.restore.runner import Platform, open_source, run_restore
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.store import StoreError
     from strandline_operator.kubernetes.blueprint import SCRAM, client_listeners
 
     logging.basicConfig(

@@ -14,10 +14,10 @@ import click
 
 from strandline_cli.output import plural, print_json, safe
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
-from strandline_operator.validation.quantity import parse_duration_ms
+from strandline_cluster.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.store import ClusterStore
+    from strandline_cluster.store import ClusterStore
     from strandline_operator.controller.flush import FlushStatus
 
 
@@ -73,8 +73,8 @@ def flush(
     Exits with 0 when everything that was committed before the request is in the bucket. Otherwise it names what is missing
     and exits with 1, and the brokers keep trying. Stop your applications first if a restore must preserve exactly-once.
     """
-    from strandline_broker.cluster.model import CLUSTER, Cluster
-    from strandline_broker.cluster.store import NotFound, StoreError
+    from strandline_cluster.model import CLUSTER, Cluster
+    from strandline_cluster.store import NotFound, StoreError
     from strandline_operator.controller.flush import request_flush
 
     if namespace is not None and cluster_name is None:
@@ -124,8 +124,8 @@ async def _in_dev(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
 
 @contextlib.asynccontextmanager
 async def _in_kubernetes(namespace: str | None, name: str) -> AsyncIterator[tuple[ClusterStore, str]]:
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
-    from strandline_broker.cluster.model import CLUSTER
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.model import CLUSTER
 
     store = await open_kubernetes_store(namespace)
     try:

@@ -20,21 +20,6 @@ from uuid import UUID, uuid4
 
 import click
 
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import (
-    ANNOTATION_RESTORED_FROM,
-    CLUSTER,
-    CLUSTER_STATE,
-    LABEL_CLUSTER,
-    ClusterState,
-    Topic,
-    cluster_state_name,
-    new_object,
-)
-from strandline_broker.cluster.patches import annotate_state
-from strandline_broker.cluster.restore_status import RecoveryTarget
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_cli.commands.tier_bucket import BucketChoice, opened
 from strandline_cli.dev.bucket import record_bucket
 from strandline_cli.output import plural
@@ -46,9 +31,24 @@ from strandline_cli.restore.source import StalledError, find_by_id, source_of
 from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import (
+    ANNOTATION_RESTORED_FROM,
+    CLUSTER,
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    ClusterState,
+    Topic,
+    cluster_state_name,
+    new_object,
+)
+from strandline_cluster.patches import annotate_state
+from strandline_cluster.restore_status import RecoveryTarget
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.validation.quantity import size
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.world import World
-from strandline_operator.validation.quantity import size
 from strandline_tiered.cluster_catalog import next_attempt, read_clusters
 from strandline_tiered.object_store import ObjectStore, SourceFailed
 from strandline_tiered.restore import Progress
@@ -101,7 +101,7 @@ async def in_directory(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Destin
 @contextlib.asynccontextmanager
 async def in_kubernetes(namespace: str | None, cluster: str) -> AsyncIterator[Destination]:
     """Connect to Kubernetes. The Cluster need not exist yet. Raises StoreError."""
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     store = await open_kubernetes_store(namespace)
     try:

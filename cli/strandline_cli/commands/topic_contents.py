@@ -15,7 +15,7 @@ from strandline_cli.client.admin.python_client import LazyAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import known_offsets
 from strandline_cli.output import plural, print_table, printable, warn
-from strandline_operator.validation.quantity import size
+from strandline_cluster.validation.quantity import size
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

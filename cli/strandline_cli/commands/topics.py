@@ -52,8 +52,8 @@ if TYPE_CHECKING:
 
     from confluent_kafka.admin import AdminClient
 
-    from strandline_broker.cluster.model import Object, PartitionSet
-    from strandline_broker.cluster.sqlite_store import SqliteStore
+    from strandline_cluster.model import Object, PartitionSet
+    from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_COUNTED_PARTITIONS = 1_000
 _WIDE_COLUMNS = ("UNPROTECTED", "STORED", "AGE")
@@ -99,9 +99,9 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
         return
     import time
 
-    from strandline_broker.cluster.model import TOPIC
     from strandline_cli.commands import inspect
     from strandline_cli.store import summary
+    from strandline_cluster.model import TOPIC
 
     table: list[summary.Row] = []
 
@@ -134,7 +134,7 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
 
 
 async def _is_restoring(store: SqliteStore) -> bool:
-    from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
+    from strandline_cluster.model import CLUSTER_STATE, ClusterState
 
     return any(ClusterState.from_object(obj).restoring for obj in (await store.list(CLUSTER_STATE))[0])
 
@@ -154,7 +154,7 @@ def _chosen(
 
 
 def _unknown(name: str, known: set[str]) -> click.ClickException:
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     return click.ClickException(
         f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics"
@@ -193,8 +193,8 @@ def _print_table(target: Target, columns: Sequence[str], rows: Sequence[tuple[st
 
 
 def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
-    from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-    from strandline_broker.cluster.model import TOPIC
+    from strandline_cluster.internal_topics import INTERNAL_TOPICS
+    from strandline_cluster.model import TOPIC
 
     found = target.metadata().topics
     for name in names:
@@ -232,9 +232,9 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     if target.server:
         _describe_remote(target, names, output)
         return
-    from strandline_broker.cluster.model import TOPIC
     from strandline_cli.commands import inspect
     from strandline_cli.store import summary
+    from strandline_cluster.model import TOPIC
 
     found: list[tuple[Object, list[PartitionSet]]] = []
 
@@ -262,8 +262,8 @@ def _find_stored(
     name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known: set[str]
 ) -> tuple[Object, list[PartitionSet]]:
     """Find a stored topic by object name or Kafka name."""
-    from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
     from strandline_cli.store.summary import topic_name
+    from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
     obj = next((o for o in objects if name in (o["metadata"]["name"], topic_name(o))), None)
     kafka_name = topic_name(obj) if obj is not None else name
@@ -280,7 +280,7 @@ def _find_stored(
 
 
 def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
-    from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+    from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
     admin = target.admin()
     wanted = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
@@ -436,7 +436,7 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
     """Return the data or protection that a topic loses with these settings. None resets a setting to its default."""
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
-    from strandline_broker.cluster.topic_config import usable
+    from strandline_cluster.topic_config import usable
     from strandline_operator.controller.losses import config_losses
 
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)

@@ -33,7 +33,7 @@ from strandline_cli.output import (
     warn,
     yes_option,
 )
-from strandline_operator.validation.quantity import format_time
+from strandline_cluster.validation.quantity import format_time
 
 _OFFLINE: Final = (
     "partitions of __transaction_state are offline, so some transactional ids have no coordinator"

@@ -16,15 +16,18 @@ from typing import Any
 
 import click
 
-from strandline_broker.cluster.cluster_settings import has_tiering
-from strandline_broker.cluster.json_patch import apply as apply_patch
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
-from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_cli.store import summary
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster.cluster_settings import has_tiering
+from strandline_cluster.json_patch import apply as apply_patch
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
+from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.validation.manifests import validate
+from strandline_cluster.validation.quantity import format_time, parse_duration_ms
+from strandline_cluster.validation.schema import ManifestError
 from strandline_operator.controller.adoption import adoption_patch
 from strandline_operator.controller.topics import describe_deleted, parse_topic_id
 from strandline_operator.controller.world import (
@@ -33,9 +36,6 @@ from strandline_operator.controller.world import (
     TopicSets,
     World,
 )
-from strandline_operator.validation.manifests import validate
-from strandline_operator.validation.quantity import format_time, parse_duration_ms
-from strandline_operator.validation.schema import ManifestError
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2
@@ -84,7 +84,7 @@ async def undelete_in_kubernetes(
     namespace: str | None, cluster: str, names: Sequence[str], topic_id: str | None
 ) -> None:
     """Undelete topics of a Cluster. Raises ClickException."""
-    from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     try:
         store = await open_kubernetes_store(namespace)

@@ -19,15 +19,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_broker.cluster.model import USER, User
-from strandline_broker.cluster.user_credentials import (
-    TooManyUsersError,
-    UserEntry,
-    change_credentials,
-    client_key,
-    entries_of,
-    read_credentials,
-)
 from strandline_broker.seams.randomness import system_random
 from strandline_broker.security.users import (
     DEFAULT_ITERATIONS,
@@ -44,7 +35,6 @@ from strandline_broker.security.users import (
     secret_of,
     users_of,
 )
-from strandline_broker.yaml_text import TextError, decode
 from strandline_cli.client.admin import python_client
 from strandline_cli.client.admin import users as remote
 from strandline_cli.client.connection import Target, cluster_options
@@ -52,6 +42,16 @@ from strandline_cli.client.denials import needs
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import output_option, print_object, printable, warn
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
+from strandline_cluster.model import USER, User
+from strandline_cluster.user_credentials import (
+    TooManyUsersError,
+    UserEntry,
+    change_credentials,
+    client_key,
+    entries_of,
+    read_credentials,
+)
+from strandline_cluster.yaml_text import TextError, decode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -204,7 +204,7 @@ def remove(name: str, file: Path | None, target: Target) -> None:
 
 
 def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     location, option = (f" in {file}", f" --file {shlex.quote(str(file))}") if file else ("", "")
     return click.ClickException(

@@ -148,7 +148,7 @@ class Commands(click.Group):
 
     def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown command."""
-        from strandline_operator.validation.schema import did_you_mean
+        from strandline_cluster.validation.schema import did_you_mean
 
         return f"there is no command {word!r}{did_you_mean(word, self.names())}"
 
@@ -233,7 +233,7 @@ class Kinds(LazyCommands):
 
     def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown kind."""
-        from strandline_operator.validation.schema import did_you_mean
+        from strandline_cluster.validation.schema import did_you_mean
 
         return f"there is no kind {word!r}{did_you_mean(word, self.names())}; kinds are {', '.join(self.names())}"
 

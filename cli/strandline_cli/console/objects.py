@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from strandline_broker.cluster.model import CLUSTER, LEASE, REBALANCE, USER, http_endpoint
 from strandline_cli.store import summary
 from strandline_cli.store.layout import INTERNAL_LISTENER
+from strandline_cluster.model import CLUSTER, LEASE, REBALANCE, USER, http_endpoint
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.model import Object
-    from strandline_broker.cluster.store import ClusterStore
+    from strandline_cluster.model import Object
+    from strandline_cluster.store import ClusterStore
 
 _REBALANCE_FIELDS: Final = ("phase", "message", "moves", "moved", "toCopy", "startTime", "completionTime")
 

@@ -21,11 +21,11 @@ import click
 import orjson
 from aiohttp import web
 
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.monitoring import assets
 from strandline_cli.client.connection import NoResponseError, explain, read_headers
 from strandline_cli.console import payloads, records, skipping
 from strandline_cli.schemas.records import json_line
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from strandline_cli.console.objects import StoreObjects

@@ -14,8 +14,8 @@ from urllib.parse import urlencode
 import aiohttp
 import orjson
 
-from strandline_broker.cluster.store import StoreError
 from strandline_cli.client.admin.groups import SHARE
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from strandline_cli.console.objects import StoreObjects

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_broker.cluster.bucket_spec import url_of
 from strandline_cli.store.layout import DataDir, LayoutError
+from strandline_cluster.bucket_spec import url_of
 from strandline_tiered.bucket_location import BucketLocation
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 

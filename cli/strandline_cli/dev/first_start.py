@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from strandline_broker.cluster.model import CLUSTER
 from strandline_cli.store.layout import LayoutError
-from strandline_operator.validation.manifests import MAX_FILE_BYTES, FolderContent, load_path
+from strandline_cluster.model import CLUSTER
+from strandline_cluster.validation.manifests import MAX_FILE_BYTES, FolderContent, load_path
 
 # For each field that must not be ignored: the keys that suggest it, and the consequence of ignoring it. Either key is
 # enough, because the other one may be the misspelled one.

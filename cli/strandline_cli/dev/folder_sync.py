@@ -18,13 +18,6 @@ from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Topic
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import (
-    Conflict,
-    NotFound,
-    StoreError,
-)
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
 from strandline_cli.store.applying import (
     Planned,
@@ -34,7 +27,14 @@ from strandline_cli.store.applying import (
     write_each,
 )
 from strandline_cli.store.namespaces import store_in
-from strandline_operator.validation.manifests import (
+from strandline_cluster.model import CLUSTER, TOPIC, Topic
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import (
+    Conflict,
+    NotFound,
+    StoreError,
+)
+from strandline_cluster.validation.manifests import (
     Document,
     FileCache,
     FolderContent,
@@ -42,7 +42,7 @@ from strandline_operator.validation.manifests import (
     load_path,
     manifest_files,
 )
-from strandline_operator.validation.schema import ManifestError
+from strandline_cluster.validation.schema import ManifestError
 
 _REPLICAS = "replicas"
 

@@ -215,8 +215,8 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
     """Return the assignments that belong in the Cluster's spec.config, such as topic defaults."""
     if not assignments:
         return {}
-    from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-    from strandline_broker.cluster.topic_config import TOPIC_CONFIGS
+    from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+    from strandline_cluster.topic_config import TOPIC_CONFIGS
 
     known = {normalize_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
     pairs = (assignment.partition("=") for assignment in assignments)
@@ -254,10 +254,6 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
         return Stored(CLUSTER_NAME, wanted or DEFAULT_BROKERS, {})
     import asyncio
 
-    from strandline_broker.cluster.model import LEASE
-    from strandline_broker.cluster.sqlite_store import SqliteStore
-    from strandline_broker.cluster.store import StoreError
-    from strandline_broker.cluster.suspension import suspension_of
     from strandline_cli.store.scale_check import (
         brokers_with_replicas,
         scale_down_problem,
@@ -265,6 +261,10 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
     )
     from strandline_cli.store.stored_cluster import read_world
     from strandline_cli.store.summary import read_leases
+    from strandline_cluster.model import LEASE
+    from strandline_cluster.sqlite_store import SqliteStore
+    from strandline_cluster.store import StoreError
+    from strandline_cluster.suspension import suspension_of
     from strandline_operator.controller.scaling import member_count
 
     async def read() -> Stored:

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 
-from strandline_broker.cluster.model import (
+from strandline_broker.log.names import log_directory
+from strandline_cli.store.layout import DataDir, LayoutError
+from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
     PARTITION_SET,
     PartitionSet,
     PartitionState,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.transitions import is_reassigning
-from strandline_broker.log.names import log_directory
-from strandline_cli.store.layout import DataDir, LayoutError
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import StoreError
+from strandline_cluster.transitions import is_reassigning
 
 
 def recover_empty_partitions(layout: DataDir) -> None:

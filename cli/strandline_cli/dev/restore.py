@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-from strandline_broker.cluster.store import ClusterStore
 from strandline_cli.dev.processes import DevOptions, bucket_access, normalize_key
 from strandline_cli.restore.runner import Platform, open_source, run_restore
 from strandline_cli.restore.source import StalledError
 from strandline_cli.store.layout import LayoutError
+from strandline_cluster.store import ClusterStore
 from strandline_tiered.bucket_location import DIRECTORY_SCHEME
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.open_store import open_bucket

@@ -21,22 +21,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
-    ACCESS_RULES,
-    ANNOTATION_STATE,
-    CLUSTER,
-    CLUSTER_STATE,
-    LEASE,
-    MIRROR,
-    BrokerPhase,
-    http_endpoint,
-    new_object,
-)
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
-from strandline_broker.cluster.suspension import suspension_of
-from strandline_broker.cluster.view import Change, ClusterView
 from strandline_broker.config.listeners import parse_protocol_map
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.tasks import Tasks
@@ -55,6 +39,22 @@ from strandline_cli.store import summary
 from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
 from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    ANNOTATION_STATE,
+    CLUSTER,
+    CLUSTER_STATE,
+    LEASE,
+    MIRROR,
+    BrokerPhase,
+    http_endpoint,
+    new_object,
+)
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import AlreadyExists, Conflict, NotFound, StoreError
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.view import Change, ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.loop import Controller
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.table import Table
 
-    from strandline_broker.cluster.model import PartitionSet
+    from strandline_cluster.model import PartitionSet
 
 # The live table.
 REFRESH_S = 1.0

@@ -8,9 +8,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
 
-from strandline_broker.cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import (
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.state import Mirror, Topic, logger
+from strandline_cli.mirror.status import Problem, Reason
+from strandline_cluster.acl import (
     ANY,
     AclRule,
     Operation,
@@ -19,13 +25,7 @@ from strandline_broker.security.acl import (
     ResourceType,
     normal_host,
 )
-from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import RequestError, Side, check
-from strandline_cli.mirror.spec import Selector
-from strandline_cli.mirror.state import Mirror, Topic, logger
-from strandline_cli.mirror.status import Problem, Reason
+from strandline_cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
 
 AUTHORIZATION_DISABLED: Final = Problem(
     Reason.AUTHORIZATION_DISABLED,

@@ -7,12 +7,12 @@ import itertools
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from strandline_broker.cluster.mirroring import MIRROR_PROMOTED
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror.cluster import Cluster, Key, by_topic
 from strandline_cli.mirror.errors import RequestError, check, error_of
 from strandline_cli.mirror.rules import Setting
+from strandline_cluster.mirroring import MIRROR_PROMOTED
 
 T = TypeVar("T")
 EARLIEST: Final = -2

@@ -7,7 +7,6 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from strandline_broker.cluster.mirroring import is_copier_group
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
@@ -17,6 +16,7 @@ from strandline_cli.mirror.errors import RequestError, check
 from strandline_cli.mirror.spec import Selector, selects
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cluster.mirroring import is_copier_group
 
 _RECOMMIT_S: Final = 3600.0
 """Unchanged offsets are committed again, because they would expire in a standby."""

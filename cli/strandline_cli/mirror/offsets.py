@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from strandline_broker.cluster.mirroring import checkpoint_group
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import by_topic
 from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.state import Mirror, Partition, Topic
+from strandline_cluster.mirroring import checkpoint_group
 
 _IDLE_SAVE_MS: Final = 60_000
 

@@ -7,14 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from strandline_broker.cluster.mirroring import (
-    CUT_OVER_GROUP,
-    MIRROR_SOURCE,
-    PROMOTIONS_GROUP,
-    checkpoint_group,
-)
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import AclRule, Operation, Permission
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, offsets, rules
 from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, describe_acls
@@ -23,6 +16,13 @@ from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, check
 from strandline_cli.mirror.state import Topic
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cluster.acl import AclRule, Operation, Permission
+from strandline_cluster.mirroring import (
+    CUT_OVER_GROUP,
+    MIRROR_SOURCE,
+    PROMOTIONS_GROUP,
+    checkpoint_group,
+)
 
 _SOURCE_TOPIC: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
 _TARGET_TOPIC: Final = (

@@ -14,13 +14,13 @@ from typing import Any, Final, Protocol
 
 import click
 
-from strandline_broker.cluster.model import MIRROR, Object
-from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError
 from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.resource import report_of
 from strandline_cli.mirror.resource_report import LagClock, build_report
 from strandline_cli.mirror.spec import MirrorSpec
 from strandline_cli.mirror.status import MirrorStatus, TopicState
+from strandline_cluster.model import MIRROR, Object
+from strandline_cluster.store import ClusterStore, NotFound, StoreError
 from strandline_operator.controller.mirror_status import REPORT_INTERVAL_S
 
 logger = logging.getLogger(__name__)

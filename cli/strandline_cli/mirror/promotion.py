@@ -13,7 +13,6 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from strandline_broker.cluster.mirroring import CUT_OVER_GROUP, MIRROR_PROMOTED, PROMOTIONS_GROUP
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, QUERY, AppendMirroredRequest
@@ -26,6 +25,7 @@ from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cli.mirror.topics import Topics
+from strandline_cluster.mirroring import CUT_OVER_GROUP, MIRROR_PROMOTED, PROMOTIONS_GROUP
 
 _RETRY_S: Final = 1.0
 _RETRY_REJECTED_S: Final = 10.0

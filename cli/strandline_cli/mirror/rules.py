@@ -10,9 +10,15 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
-from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 from strandline_broker.errors import DecodeError
-from strandline_broker.security.acl import (
+from strandline_broker.wire import batch
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+from strandline_broker.wire.compression import Compression
+from strandline_broker.wire.primitives import Buffer
+from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
+from strandline_cli.mirror.spec import MirrorSpec, Selector
+from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
+from strandline_cluster.acl import (
     IMPLIED_BY,
     WILDCARD,
     AclRule,
@@ -21,13 +27,7 @@ from strandline_broker.security.acl import (
     Permission,
     ResourceType,
 )
-from strandline_broker.wire import batch
-from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
-from strandline_broker.wire.compression import Compression
-from strandline_broker.wire.primitives import Buffer
-from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
-from strandline_cli.mirror.spec import MirrorSpec, Selector
-from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
+from strandline_cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 
 QUIET_S: Final = 10.0
 """A guarded promotion waits until the source has received nothing for this long."""

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE, checkpoint_group
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.append_mirrored import MirroredAppend
 from strandline_broker.wire.primitives import Buffer
@@ -18,6 +17,7 @@ from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
+from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group
 
 logger = logging.getLogger(__package__)
 

@@ -15,11 +15,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
-from strandline_broker.security.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.positions import LOOKAHEAD_OFFSETS, name_offsets
@@ -33,6 +31,8 @@ from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Reason, format_time
+from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
+from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
 
 T = TypeVar("T")
 _POLL_S: Final = 0.1

@@ -10,13 +10,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from strandline_broker.cluster.mirroring import (
-    MIRROR_PROMOTED,
-    MIRROR_SOURCE,
-    checkpoint_group,
-    is_following,
-    mirror_source,
-)
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
@@ -25,6 +18,13 @@ from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import RequestError, Side, check
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
+from strandline_cluster.mirroring import (
+    MIRROR_PROMOTED,
+    MIRROR_SOURCE,
+    checkpoint_group,
+    is_following,
+    mirror_source,
+)
 
 _DISCOVERY_S: Final = 10.0
 """How often the copier lists all topics and reads their settings."""

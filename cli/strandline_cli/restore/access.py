@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from strandline_broker.cluster.model import (
+from strandline_cli.restore.source import Source
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLIENT_QUOTAS_MANAGER,
     CREATED_BY_KAFKA_ADMIN,
@@ -15,9 +16,8 @@ from strandline_broker.cluster.model import (
     AccessRules,
     new_object,
 )
-from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, entries_of
-from strandline_cli.restore.source import Source
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.user_credentials import UserEntry, change_credentials, entries_of
 from strandline_tiered.cluster_record import Contents
 from strandline_tiered.envelope import FormatError
 

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import partition_for
-from strandline_broker.cluster.restore_status import RecoveryTarget
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.objects import tiers
 from strandline_cli.restore.source import Source, StalledError
 from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
+from strandline_cluster.internal_topics import partition_for
+from strandline_cluster.restore_status import RecoveryTarget
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import PartitionKeys
 from strandline_tiered.object_store import NoSuchObject, ObjectStore

@@ -12,8 +12,9 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from uuid import UUID
 
-from strandline_broker.cluster import internal_topics, placement, transitions
-from strandline_broker.cluster.model import (
+from strandline_cli.restore.source import StalledError
+from strandline_cluster import internal_topics, placement, transitions
+from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
     API_VERSION,
     CREATED_BY_KAFKA_ADMIN,
@@ -34,11 +35,10 @@ from strandline_broker.cluster.model import (
     new_partition_set,
     topic_object_name,
 )
-from strandline_broker.cluster.store import AlreadyExists, ClusterStore, Conflict
-from strandline_cli.restore.source import StalledError
+from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict
+from strandline_cluster.validation.manifests import validate
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
-from strandline_operator.validation.manifests import validate
-from strandline_operator.validation.quantity import format_time
 from strandline_tiered.keys import TopicManifestName
 from strandline_tiered.restore_plan import TIERING, OffsetsPlan, Tiers, TopicPlan
 from strandline_tiered.topic_manifest import TopicManifest

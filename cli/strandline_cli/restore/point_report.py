@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterator
 from typing import Any
 from uuid import UUID
 
-from strandline_broker.cluster.flush import describe
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cli.output import plural
 from strandline_cli.restore.target import SourceState
+from strandline_cluster.flush import describe
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.conditions import first_names
-from strandline_operator.validation.quantity import format_time
 from strandline_tiered.restore_point import Point
 
 _MAX_LISTED = 50

@@ -13,17 +13,17 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import ALL_BROKERS, ANNOTATION_RESTORED_FROM, Cluster, ClusterState
-from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, ANNOTATION_RESTORED_AT
-from strandline_broker.cluster.store import ClusterStore, Operation
-from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_cli.restore import access, objects
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.report import Report
 from strandline_cli.restore.source import StalledError
-from strandline_operator.validation.quantity import format_time
-from strandline_operator.validation.schema import ManifestError
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import ALL_BROKERS, ANNOTATION_RESTORED_FROM, Cluster, ClusterState
+from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, ANNOTATION_RESTORED_AT
+from strandline_cluster.store import ClusterStore, Operation
+from strandline_cluster.topic_config import InvalidTopicConfig
+from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.validation.schema import ManifestError
 from strandline_tiered.cluster_catalog import read_clusters, register_restore
 from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
 from strandline_tiered.envelope import FormatError

@@ -15,24 +15,6 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
-from strandline_broker.cluster.bucket_spec import url_of
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, cluster_state_name
-from strandline_broker.cluster.restore_status import (
-    ANNOTATION_RESTORE,
-    NEVER,
-    BootstrapSpec,
-    RestorePhase,
-    RestoreStatus,
-)
-from strandline_broker.cluster.store import (
-    ClusterStore,
-    Conflict,
-    Invalid,
-    Operation,
-    StoreError,
-    Unavailable,
-)
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
@@ -46,7 +28,25 @@ from strandline_cli.restore.source import (
     source_of,
 )
 from strandline_cli.restore.target import SourceChangedError
-from strandline_operator.validation.quantity import format_time, size
+from strandline_cluster.bucket_spec import url_of
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, cluster_state_name
+from strandline_cluster.restore_status import (
+    ANNOTATION_RESTORE,
+    NEVER,
+    BootstrapSpec,
+    RestorePhase,
+    RestoreStatus,
+)
+from strandline_cluster.store import (
+    ClusterStore,
+    Conflict,
+    Invalid,
+    Operation,
+    StoreError,
+    Unavailable,
+)
+from strandline_cluster.validation.quantity import format_time, size
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
 from strandline_tiered.open_store import open_bucket

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from strandline_broker.cluster.model import Cluster
-from strandline_broker.cluster.restore_status import REQUIRED, BootstrapSpec
-from strandline_operator.validation.quantity import format_time
+from strandline_cluster.model import Cluster
+from strandline_cluster.restore_status import REQUIRED, BootstrapSpec
+from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.cluster_record import ClusterRecord, Contents
 from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, access_origin, predecessor
 from strandline_tiered.object_store import ObjectStore

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from strandline_broker.cluster.restore_status import RecoveryTarget
 from strandline_cli.restore.source import Source, StalledError
-from strandline_operator.validation.quantity import format_time
+from strandline_cluster.restore_status import RecoveryTarget
+from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.flush_digest import contents_digest
 from strandline_tiered.keys import PartitionKeys

@@ -18,13 +18,18 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any
 
-from strandline_broker.cluster import tenancy, topic_config
-from strandline_broker.cluster.cluster_settings import has_tiering
-from strandline_broker.cluster.formats import FORMAT_VERSION
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.json_patch import apply as apply_patch
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_cli.output import escape_json, plural
+from strandline_cli.store.layout import CLUSTER_NAME
+from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
+from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
+from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster import tenancy, topic_config
+from strandline_cluster.cluster_settings import has_tiering
+from strandline_cluster.formats import FORMAT_VERSION
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.json_patch import apply as apply_patch
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
     NAMESPACE,
@@ -34,14 +39,11 @@ from strandline_broker.cluster.model import (
     Object,
     Topic,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
-from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
-from strandline_cli.output import escape_json, plural
-from strandline_cli.store.layout import CLUSTER_NAME
-from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
-from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
-from strandline_cli.store.stored_cluster import read_world
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
+from strandline_cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_cluster.validation.manifests import Document, validate
+from strandline_cluster.validation.schema import ManifestError, Problem, child_path
 from strandline_operator.controller.adoption import (
     ANNOTATION_ADOPTED_CONFIG,
     adoption_patch,
@@ -51,8 +53,6 @@ from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.losses import ambiguous_settings, cluster_losses, config_losses
 from strandline_operator.controller.topics import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
-from strandline_operator.validation.manifests import Document, validate
-from strandline_operator.validation.schema import ManifestError, Problem, child_path
 
 ANNOTATION_SOURCE = "strandline.io/manifest"
 """The file in the directory of `strandline dev --manifests` that declares an object."""

@@ -6,18 +6,18 @@ import asyncio
 import itertools
 from collections.abc import AsyncIterator, Sequence
 
-from strandline_broker.cluster.model import CLUSTER, Object
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import (
-    StoreError,
-)
 from strandline_cli.store.apply_plan import ApplyPlanner, ObjectChange
 from strandline_cli.store.namespaces import put_namespace
-from strandline_operator.validation.manifests import (
+from strandline_cluster.model import CLUSTER, Object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import (
+    StoreError,
+)
+from strandline_cluster.validation.manifests import (
     Document,
     FolderContent,
 )
-from strandline_operator.validation.schema import ManifestError, Problem
+from strandline_cluster.validation.schema import ManifestError, Problem
 
 Planned = tuple[Document, ObjectChange]
 # Number of manifests that are written concurrently.

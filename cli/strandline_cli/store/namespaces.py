@@ -14,11 +14,11 @@ from typing import Final, TypeVar
 
 import click
 
-from strandline_broker.cluster.model import NAMESPACE, TOPIC, USER, Object, is_object_name, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Operation
-from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
-from strandline_broker.cluster.view import ClusterView
+from strandline_cluster.model import NAMESPACE, TOPIC, USER, Object, is_object_name, new_object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import AlreadyExists, Operation
+from strandline_cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.outsiders import reject_outsiders
 
 _NAME_LABEL: Final = "kubernetes.io/metadata.name"

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.store import Unavailable
 from strandline_operator.controller.user_passwords import Connection, StoredPassword
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.model import User
+    from strandline_cluster.model import User
 
 _SUFFIX = ".properties"
 

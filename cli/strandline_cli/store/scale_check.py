@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from strandline_broker.cluster.model import BrokerIdentity, Cluster, Topic
+from strandline_cluster.model import BrokerIdentity, Cluster, Topic
 from strandline_operator.controller import planner
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.world import TopicSets, World

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import TypeVar
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     MALFORMED,
@@ -18,7 +18,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     Topic,
 )
-from strandline_broker.cluster.store import ClusterStore
+from strandline_cluster.store import ClusterStore
 from strandline_operator.controller.world import World, group_sets, read_grace_period_ms
 
 T = TypeVar("T")

@@ -6,9 +6,11 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import (
+from strandline_cli.output import plural
+from strandline_cli.store.layout import INTERNAL_LISTENER
+from strandline_cluster import transitions
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import (
     LABEL_CREATED_BY,
     MALFORMED,
     NO_LEADER,
@@ -22,8 +24,8 @@ from strandline_broker.cluster.model import (
     Rebalance,
     RebalanceMode,
 )
-from strandline_cli.output import plural
-from strandline_cli.store.layout import INTERNAL_LISTENER
+from strandline_cluster.validation.quantity import format_time, parse_time_ms
+from strandline_cluster.validation.schema import definitions
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.controller.health import describe
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
@@ -36,8 +38,6 @@ from strandline_operator.controller.status import (
     REACHABLE,
     UPLOADS_PENDING,
 )
-from strandline_operator.validation.quantity import format_time, parse_time_ms
-from strandline_operator.validation.schema import definitions
 
 BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
 PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster import topic_config
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import Topic
-from strandline_broker.cluster.store import Operation
-from strandline_broker.cluster.transitions import target_of
+from strandline_cluster import topic_config
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import Topic
+from strandline_cluster.store import Operation
+from strandline_cluster.transitions import target_of
 from strandline_operator.controller.world import TopicSets
 
 ANNOTATION_ADOPTED_CONFIG: Final = "strandline.io/adopted-config"

@@ -6,13 +6,13 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from strandline_broker.cluster.cluster_settings import LOAD_WINDOW, setting_or_default
-from strandline_broker.cluster.model import BrokerIdentity, RebalanceMode
+from strandline_cluster.cluster_settings import LOAD_WINDOW, setting_or_default
+from strandline_cluster.model import BrokerIdentity, RebalanceMode
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.conditions import Problem, Reason, first_names
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.planner import HOT_LOAD, NO_LOADS, Loads, Sizes
 from strandline_operator.controller.world import World
-from strandline_operator.validation.quantity import parse_time_ms
 
 MAX_MOVES: Final = 20
 """The limit for a Rebalance that overload has caused."""

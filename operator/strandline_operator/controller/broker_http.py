@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import orjson
 
-from strandline_broker.cluster.model import BrokerLease, Endpoint
+from strandline_cluster.model import BrokerLease, Endpoint
 
 TIMEOUT_S: Final = 5.0
 CONCURRENCY: Final = 16

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from strandline_operator.validation.quantity import format_time
+from strandline_cluster.validation.quantity import format_time
 
 
 class Reason(StrEnum):

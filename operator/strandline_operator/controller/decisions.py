@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 from uuid import UUID
 
-from strandline_broker.cluster import cluster_settings
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import (
+from strandline_cluster import cluster_settings
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     TOPIC,
@@ -27,8 +27,8 @@ from strandline_broker.cluster.model import (
     Rebalance,
     Topic,
 )
-from strandline_broker.cluster.tenancy import Usage
-from strandline_broker.cluster.topic_config import InvalidTopicConfig
+from strandline_cluster.tenancy import Usage
+from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import restore, suspension, tenants
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection

@@ -12,16 +12,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
-from strandline_broker.cluster.model import (
+from strandline_cluster import transitions
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
+from strandline_cluster.model import (
     PARTITION_SET,
     BrokerIdentity,
     ClusterState,
     PartitionSet,
     PartitionState,
 )
-from strandline_broker.cluster.patches import patch_partitions
+from strandline_cluster.patches import patch_partitions
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.work_queue import Key

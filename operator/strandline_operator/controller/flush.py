@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from strandline_broker.cluster.flush import (
+from strandline_cluster.flush import (
     ANNOTATION_REQUEST,
     FlushPhase,
     FlushState,
@@ -20,7 +20,7 @@ from strandline_broker.cluster.flush import (
     report_of,
     request_of,
 )
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LABEL_CLUSTER,
@@ -34,10 +34,10 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     cluster_state_name,
 )
-from strandline_broker.cluster.patches import swap_annotation
-from strandline_broker.cluster.store import ClusterStore, Unavailable, retry_on_conflict
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.store import ClusterStore, Unavailable, retry_on_conflict
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.conditions import plural
-from strandline_operator.validation.quantity import format_time
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_operator.controller.conditions import Problem, Reason, first_names, name_brokers
-from strandline_operator.validation.quantity import format_time, parse_time_ms
 
 MAX_TEXT: Final = 1200
 MAX_ENTRIES: Final = 16

@@ -12,11 +12,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from strandline_broker.cluster.model import BrokerLease
+from strandline_cluster.model import BrokerLease
 from strandline_operator.controller.health import Health, Report, parse_report
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.view import Change
+    from strandline_cluster.view import Change
     from strandline_operator.controller.loop import Controller
 
 logger = logging.getLogger(__name__)

@@ -17,16 +17,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from strandline_broker.cluster import internal_topics, transitions
-from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-from strandline_broker.cluster.internal_topics import (
+from strandline_cluster import internal_topics, transitions
+from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.internal_topics import (
     INTERNAL_TOPICS,
     SHARE_GROUP_STATE,
     TRANSACTION_STATE,
     InternalTopic,
 )
-from strandline_broker.cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
-from strandline_broker.cluster.topic_config import InvalidTopicConfig
+from strandline_cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
+from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.slices import Placer, create_slice, patch_slice

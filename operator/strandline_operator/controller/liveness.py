@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from strandline_broker.cluster.model import BrokerIdentity, BrokerLease, BrokerPhase
+from strandline_cluster.model import BrokerIdentity, BrokerLease, BrokerPhase
 
 # Fractions of a lease duration. Leases are renewed every 0.3, so the monitor lists them if none changes for 0.35.
 _QUIET_SHARE: Final = 0.35

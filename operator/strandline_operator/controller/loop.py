@@ -24,8 +24,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster import cluster_settings, tenancy
-from strandline_broker.cluster.model import (
+from strandline_cluster import cluster_settings, tenancy
+from strandline_cluster.model import (
     CLUSTER,
     PARTITION_SET,
     PRODUCERS_FREE,
@@ -36,8 +36,8 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     Topic,
 )
-from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
-from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterView
+from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
+from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
 from strandline_operator.controller.conditions import Problem, Reason, is_rejected_as_outsider
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide

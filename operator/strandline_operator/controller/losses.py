@@ -6,8 +6,8 @@ import math
 import re
 from collections.abc import Iterator, Mapping
 
-from strandline_broker.cluster import topic_config
-from strandline_broker.cluster.model import Cluster
+from strandline_cluster import topic_config
+from strandline_cluster.model import Cluster
 
 _KAFKA_ADMIN = ("None", "CreatedByKafka", "All")
 """The values of `spec.kafkaAdmin`, the strictest first."""

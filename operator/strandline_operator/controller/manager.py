@@ -9,8 +9,8 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
-from strandline_broker.cluster.model import KINDS, BrokerLease, Cluster, Endpoint
-from strandline_broker.cluster.store import ClusterStore
+from strandline_cluster.model import KINDS, BrokerLease, Cluster, Endpoint
+from strandline_cluster.store import ClusterStore
 from strandline_operator.controller import tier_poller
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.broker_http import BrokerHttp

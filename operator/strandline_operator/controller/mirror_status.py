@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
-from strandline_broker.cluster.model import Resource
-from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.cluster.view import ClusterView
+from strandline_cluster.model import Resource
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.conditions import Problem, Reason, conditions, plural
 from strandline_operator.controller.objects import Outcome
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import contextlib
 
-from strandline_broker.cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
-from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound
-from strandline_broker.cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
+from strandline_cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
+from strandline_cluster.store import ClusterStore, Conflict, NotFound
+from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.status import status_patch, topic_status
 from strandline_operator.controller.topics import release_only

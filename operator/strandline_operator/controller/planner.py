@@ -25,11 +25,11 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.broker_groups import SliceShares, uses_groups
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import BrokerIdentity, Move, PartitionSet
-from strandline_broker.cluster.placement import (
+from strandline_cluster import transitions
+from strandline_cluster.broker_groups import SliceShares, uses_groups
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import BrokerIdentity, Move, PartitionSet
+from strandline_cluster.placement import (
     Domains,
     Load,
     NotEnoughBrokers,
@@ -37,8 +37,8 @@ from strandline_broker.cluster.placement import (
     with_factor,
     with_successor,
 )
+from strandline_cluster.validation.quantity import size
 from strandline_operator.controller.conditions import name_brokers, plural
-from strandline_operator.validation.quantity import size
 
 MOVES_MAX: Final = 2000
 """The limit for one plan, which must fit into an object's status."""

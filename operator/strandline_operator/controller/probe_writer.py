@@ -6,11 +6,11 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from strandline_broker.cluster.model import PARTITION_SET
-from strandline_broker.cluster.patches import swap_annotation
-from strandline_broker.cluster.store import ClusterStore, StoreError
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.cluster.watch_probe import ANNOTATION_WATCH_PROBE, PROBE_INTERVAL_S
+from strandline_cluster.model import PARTITION_SET
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.view import ClusterView
+from strandline_cluster.watch_probe import ANNOTATION_WATCH_PROBE, PROBE_INTERVAL_S
 from strandline_operator.controller.world import is_paused
 
 logger = logging.getLogger(__name__)

@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping
 from functools import cached_property
 from uuid import UUID
 
-from strandline_broker.cluster import placement, transitions
-from strandline_broker.cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
-from strandline_broker.cluster.model import NO_LEADER, PartitionState
+from strandline_cluster import placement, transitions
+from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
+from strandline_cluster.model import NO_LEADER, PartitionState
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.world import TopicSets, World

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from uuid import UUID
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import (
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     CLUSTER_STATE,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
@@ -29,13 +29,13 @@ from strandline_broker.cluster.model import (
     leaving_object,
     new_object,
 )
-from strandline_broker.cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
 from strandline_operator.controller import balancing, planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
 from strandline_operator.controller.world import TopicSets, World
-from strandline_operator.validation.quantity import format_time, parse_time_ms, size
 
 logger = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     TOPIC_FINALIZER,
@@ -20,7 +20,7 @@ from strandline_broker.cluster.model import (
     ClusterState,
     Topic,
 )
-from strandline_broker.cluster.restore_status import (
+from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
     BootstrapSpec,

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from strandline_broker.cluster.formats import FORMAT_6
-from strandline_broker.cluster.restore_points import points_of
-from strandline_broker.cluster.restore_status import NEVER, BootstrapSpec, RecoveryTarget
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.restore_points import points_of
+from strandline_cluster.restore_status import NEVER, BootstrapSpec, RecoveryTarget
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.world import World
-from strandline_operator.validation.quantity import format_time
 
 
 def point_status(world: World) -> dict[str, Any] | None:

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_cluster import transitions
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     ANNOTATION_RETIRED,
     LEASE,
     ClusterState,
@@ -30,7 +30,8 @@ from strandline_broker.cluster.model import (
     PartitionState,
     Rebalance,
 )
-from strandline_broker.cluster.suspension import suspension_of
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.balancing import hot_partitions
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers
@@ -46,7 +47,6 @@ from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.shared_machines import shared_machines
 from strandline_operator.controller.slices import patch_slice
 from strandline_operator.controller.world import World, is_paused
-from strandline_operator.validation.quantity import format_time
 
 
 def may_remove(state: ClusterState | None, broker_id: int) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from strandline_broker.cluster.transitions import target_of
+from strandline_cluster.transitions import target_of
 from strandline_operator.controller.conditions import Problem, Reason, first_names, name_brokers
 from strandline_operator.controller.world import World
 

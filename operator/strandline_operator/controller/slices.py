@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
-from strandline_broker.cluster import placement, tenancy, transitions
-from strandline_broker.cluster.cluster_settings import PartitionCapacity
-from strandline_broker.cluster.model import (
+from strandline_cluster import placement, tenancy, transitions
+from strandline_cluster.cluster_settings import PartitionCapacity
+from strandline_cluster.model import (
     PARTITION_SET,
     SLICE_SIZE,
     PartitionSet,
@@ -17,8 +17,8 @@ from strandline_broker.cluster.model import (
     TopicOwner,
     new_partition_set,
 )
-from strandline_broker.cluster.patches import patch_topic_epoch
-from strandline_broker.cluster.tenancy import Tenant, Usage
+from strandline_cluster.patches import patch_topic_epoch
+from strandline_cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Create, Notice, Patch
 from strandline_operator.controller.world import World
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from uuid import UUID
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     BUCKET_READY,
     CLUSTER,
     LABEL_CLUSTER,
@@ -24,7 +24,7 @@ from strandline_broker.cluster.model import (
     PartitionState,
     Topic,
 )
-from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
+from strandline_cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller import health, restore, suspension
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from strandline_broker.cluster.flush import (
+from strandline_cluster.flush import (
     ANNOTATION_REQUEST,
     MAX_PROBLEM_LENGTH,
     FlushPhase,
@@ -25,9 +25,9 @@ from strandline_broker.cluster.flush import (
     request_of,
     to_annotation,
 )
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.suspension import Suspension, SuspensionPhase
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, ClusterState
+from strandline_cluster.suspension import Suspension, SuspensionPhase
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers, plural
 from strandline_operator.controller.flush import flush_status

@@ -10,10 +10,10 @@ import random
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from strandline_broker.cluster.model import NAMESPACE, TOPIC, Namespace, Topic
-from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.cluster.tenancy import Labels
-from strandline_broker.cluster.view import Change, ClusterView
+from strandline_cluster.model import NAMESPACE, TOPIC, Namespace, Topic
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.tenancy import Labels
+from strandline_cluster.view import Change, ClusterView
 
 
 class _Watch(NamedTuple):

@@ -6,16 +6,16 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from strandline_broker.cluster import tenancy, topic_config
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_cluster import tenancy, topic_config
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     ANNOTATION_TENANTS,
     CLUSTER_STATE,
     PARTITION_SET,
     TOPIC,
     Topic,
 )
-from strandline_broker.cluster.tenancy import Confinement, Usage
+from strandline_cluster.tenancy import Confinement, Usage
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.conditions import Problem, Reason, first_names
 from strandline_operator.controller.world import World

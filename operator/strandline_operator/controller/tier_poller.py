@@ -13,9 +13,9 @@ from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.cluster.cluster_settings import LOAD_WINDOW, setting_or_default
-from strandline_broker.cluster.model import NO_LEADER, BrokerLease, RebalanceMode
-from strandline_broker.cluster.transitions import is_reassigning
+from strandline_cluster.cluster_settings import LOAD_WINDOW, setting_or_default
+from strandline_cluster.model import NO_LEADER, BrokerLease, RebalanceMode
+from strandline_cluster.transitions import is_reassigning
 from strandline_operator.controller.balancing import is_degraded
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.load_history import LoadHistory, LoadReport, parse_load_report

@@ -24,9 +24,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from uuid import UUID
 
-from strandline_broker.cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
-from strandline_broker.cluster.mirroring import MIRROR_SETTINGS, mirror_rejection, mirror_settings
-from strandline_broker.cluster.model import (
+from strandline_cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
+from strandline_cluster.mirroring import MIRROR_SETTINGS, mirror_rejection, mirror_settings
+from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
     CLUSTER_STATE,
@@ -38,8 +38,9 @@ from strandline_broker.cluster.model import (
     Topic,
     derive_topic_id,
 )
-from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
-from strandline_broker.cluster.tenancy import Tenant, Usage
+from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
+from strandline_cluster.tenancy import Tenant, Usage
+from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Problem, Reason, first_names, plural
@@ -54,7 +55,6 @@ from strandline_operator.controller.world import (
     World,
     is_paused,
 )
-from strandline_operator.validation.quantity import format_time, parse_duration_ms
 
 # The values of `strandline.io/undelete` other than a topic id.
 _YES: Final = frozenset({"", "true", "yes", "y", "on", "1"})

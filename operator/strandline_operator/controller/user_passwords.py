@@ -14,9 +14,6 @@ import secrets
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from strandline_broker.cluster.model import User
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.user_credentials import UserEntry
 from strandline_broker.security.users import (
     DEFAULT_ITERATIONS,
     SALT_BYTES,
@@ -24,6 +21,9 @@ from strandline_broker.security.users import (
     check_password,
     derive,
 )
+from strandline_cluster.model import User
+from strandline_cluster.store import StoreError
+from strandline_cluster.user_credentials import UserEntry
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
 

@@ -26,15 +26,14 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from strandline_broker.cluster import tenancy
-from strandline_broker.cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
-from strandline_broker.cluster.store import Invalid, StoreError, Unavailable
-from strandline_broker.cluster.tenancy import Confinement
-from strandline_broker.cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
-from strandline_broker.security import acl
-from strandline_broker.security.acl import AclRule, PatternType, Permission
-from strandline_broker.security.quotas import Quota
 from strandline_broker.security.users import check_new_name, is_reserved
+from strandline_cluster import acl, tenancy
+from strandline_cluster.acl import AclRule, PatternType, Permission
+from strandline_cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
+from strandline_cluster.quotas import Quota
+from strandline_cluster.store import Invalid, StoreError, Unavailable
+from strandline_cluster.tenancy import Confinement
+from strandline_cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
 from strandline_operator.controller.conditions import Problem, Reason, rejection
 
 MANAGED_BY: Final = f"{USER}/"

@@ -15,9 +15,10 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
-from strandline_broker.cluster.model import ACCESS_RULES, LABEL_CLUSTER, AccessRules, Object
-from strandline_broker.cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
-from strandline_broker.cluster.user_credentials import (
+from strandline_cluster.acl import AclRule, Permission
+from strandline_cluster.model import ACCESS_RULES, LABEL_CLUSTER, AccessRules, Object
+from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
+from strandline_cluster.user_credentials import (
     TooManyUsersError,
     UserEntry,
     announce_credentials,
@@ -25,7 +26,6 @@ from strandline_broker.cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_broker.security.acl import AclRule, Permission
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,

@@ -21,10 +21,10 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from strandline_broker.cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
-from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
-from strandline_broker.cluster.tenancy import Confinement
-from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
+from strandline_cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
+from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
+from strandline_cluster.tenancy import Confinement
+from strandline_cluster.view import Change, ClusterCache, ClusterView
 from strandline_operator.controller.conditions import (
     Problem,
     Reason,

@@ -16,7 +16,7 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from strandline_broker.cluster.backoff import Backoff
+from strandline_cluster.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from strandline_broker.cluster.cluster_settings import config_defaults, count_replicas
-from strandline_broker.cluster.formats import FORMAT_5
-from strandline_broker.cluster.model import (
+from strandline_cluster.cluster_settings import config_defaults, count_replicas
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.model import (
     BrokerIdentity,
     BrokerLease,
     Cluster,
@@ -26,9 +26,9 @@ from strandline_broker.cluster.model import (
     lowest_format_version,
     parse_partitions,
 )
-from strandline_broker.cluster.placement import Load
-from strandline_broker.cluster.suspension import Suspension, suspension_of
-from strandline_broker.cluster.tenancy import (
+from strandline_cluster.placement import Load
+from strandline_cluster.suspension import Suspension, suspension_of
+from strandline_cluster.tenancy import (
     Labels,
     Tenancy,
     Usage,
@@ -36,12 +36,12 @@ from strandline_broker.cluster.tenancy import (
     recorded_tenants,
     resolve,
 )
-from strandline_broker.cluster.topic_config import is_compacted
+from strandline_cluster.topic_config import is_compacted
+from strandline_cluster.validation.quantity import parse_duration_ms, parse_time_ms
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.planner import Sizes
 from strandline_operator.controller.work_queue import Key
-from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
 
 if TYPE_CHECKING:
     from strandline_operator.controller.conditions import Problem

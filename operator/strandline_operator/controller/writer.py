@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from strandline_broker.cluster.kubernetes_api import Denied
-from strandline_broker.cluster.model import (
+from strandline_cluster.kubernetes_api import Denied
+from strandline_cluster.model import (
     LABEL_CLUSTER,
     LABEL_TOPIC,
     LEASE,
@@ -19,7 +19,7 @@ from strandline_broker.cluster.model import (
     Topic,
     topic_label,
 )
-from strandline_broker.cluster.store import (
+from strandline_cluster.store import (
     AlreadyExists,
     ClusterStore,
     Conflict,
@@ -27,7 +27,7 @@ from strandline_broker.cluster.store import (
     NotFound,
     Unavailable,
 )
-from strandline_broker.cluster.view import Change, ClusterView
+from strandline_cluster.view import Change, ClusterView
 from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
 from strandline_operator.controller.work_queue import Key
 

@@ -18,13 +18,13 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_access import Access
-from strandline_broker.cluster.kubernetes_api import ApiLimits, KubernetesApi
-from strandline_broker.cluster.kubernetes_store import KubernetesStore
-from strandline_broker.cluster.model import API_VERSION, CLUSTER, TOPIC, Object
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.tenancy import MAX_TENANTS
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.kubernetes_access import Access
+from strandline_cluster.kubernetes_api import ApiLimits, KubernetesApi
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import API_VERSION, CLUSTER, TOPIC, Object
+from strandline_cluster.store import Unavailable
+from strandline_cluster.tenancy import MAX_TENANTS
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller

@@ -16,9 +16,9 @@ import logging
 import secrets
 from typing import Final
 
-from strandline_broker.cluster.flush import ANNOTATION_DELETION_MARKED
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
-from strandline_broker.cluster.model import (
+from strandline_cluster.flush import ANNOTATION_DELETION_MARKED
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.model import (
     ACCESS_RULES,
     API_VERSION,
     CLUSTER,
@@ -33,9 +33,9 @@ from strandline_broker.cluster.model import (
     ObjectMeta,
     cluster_state_name,
 )
-from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
-from strandline_broker.cluster.suspension import suspension_of
-from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
+from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import API_VERSION, Object
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.model import API_VERSION, Object
+from strandline_cluster.store import Unavailable
 from strandline_operator.controller.actions import Notice
 from strandline_operator.kubernetes.client import KubernetesClient
 

@@ -19,8 +19,8 @@ from typing import Any, cast
 
 import kopf
 
-from strandline_broker.cluster.kubernetes_access import Access
-from strandline_broker.cluster.model import GROUP
+from strandline_cluster.kubernetes_access import Access
+from strandline_cluster.model import GROUP
 from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.connection import Connection, restarting_failed_watches

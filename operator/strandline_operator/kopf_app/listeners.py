@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from strandline_broker.cluster.kubernetes_api import Denied, NotServed
-from strandline_broker.cluster.model import LABEL_CLUSTER, Object
+from strandline_cluster.kubernetes_api import Denied, NotServed
+from strandline_cluster.model import LABEL_CLUSTER, Object
 from strandline_operator.controller.conditions import Problem, Reason, first_names
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient

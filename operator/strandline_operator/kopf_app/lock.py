@@ -13,9 +13,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import Object
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.model import Object
+from strandline_cluster.store import Unavailable
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)

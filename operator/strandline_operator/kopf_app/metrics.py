@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Proc
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from strandline_broker.cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
+from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.users import UserController
 

@@ -15,10 +15,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
-from strandline_broker.cluster.model import CLUSTER, MIRROR, Cluster, Object, Resource
-from strandline_broker.cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.model import CLUSTER, MIRROR, Cluster, Object, Resource
+from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.conditions import Problem, Reason, rejection
 from strandline_operator.controller.mirror_status import OPERATOR_FIELDS, REPORT_INTERVAL_S, mirror_status
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
@@ -35,7 +36,6 @@ from strandline_operator.kubernetes.mirror_pod import (
 )
 from strandline_operator.kubernetes.plan import Apply, Remove, plan
 from strandline_operator.kubernetes.pods import is_ready, waiting_reason
-from strandline_operator.validation.quantity import parse_time_ms
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ import random
 import time
 from collections.abc import Callable
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
-from strandline_broker.cluster.model import (
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     MALFORMED,
@@ -25,9 +25,9 @@ from strandline_broker.cluster.model import (
     Topic,
     cluster_state_name,
 )
-from strandline_broker.cluster.store import ClusterStore, StoreError
-from strandline_broker.cluster.tenancy import Labels, recorded_tenants, uses_selectors
-from strandline_broker.cluster.view import ClusterCache
+from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.tenancy import Labels, recorded_tenants, uses_selectors
+from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.decisions import decide

@@ -14,9 +14,9 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
-from strandline_broker.cluster.model import (
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LABEL_CLUSTER,
@@ -24,9 +24,10 @@ from strandline_broker.cluster.model import (
     ClusterState,
     Object,
 )
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.suspension import suspension_of
-from strandline_broker.cluster.view import Change
+from strandline_cluster.store import Unavailable
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_cluster.view import Change
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import (
     Problem,
@@ -83,7 +84,6 @@ from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Ste
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_children
-from strandline_operator.validation.quantity import parse_time_ms
 
 logger = logging.getLogger(__name__)
 

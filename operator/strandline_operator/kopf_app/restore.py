@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 
-from strandline_broker.cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
-from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
+from strandline_cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
+from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
 from strandline_operator.controller.conditions import Problem, Reason, plural
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -27,8 +27,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from strandline_broker.cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
-from strandline_broker.cluster.transitions import effective_min_isr
+from strandline_cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
+from strandline_cluster.transitions import effective_min_isr
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.elections import expected_brokers

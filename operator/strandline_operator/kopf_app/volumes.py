@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from strandline_broker.cluster.model import CLUSTER, LABEL_CLUSTER, Object
+from strandline_cluster.model import CLUSTER, LABEL_CLUSTER, Object
+from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import DEFAULT_SIZE
-from strandline_operator.validation.quantity import parse_quantity
 
 logger = logging.getLogger(__name__)
 

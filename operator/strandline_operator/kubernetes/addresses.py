@@ -13,7 +13,7 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.blueprint import (
     CLUSTER_IP,
     LOAD_BALANCER,

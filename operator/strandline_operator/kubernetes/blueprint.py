@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     LABEL_CLUSTER,

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from strandline_broker.cluster.kubernetes_api import (
+from strandline_cluster.kubernetes_api import (
     JSON,
     ApiRejection,
     Denied,
@@ -21,8 +21,8 @@ from strandline_broker.cluster.kubernetes_api import (
     NotServed,
     error_in_stream,
 )
-from strandline_broker.cluster.model import KINDS, NAMESPACE, Object
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.model import KINDS, NAMESPACE, Object
+from strandline_cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import FIELD_MANAGER
 from strandline_operator.kubernetes.services import GATEWAY_API_VERSION
 

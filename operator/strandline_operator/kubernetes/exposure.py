@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint, checksum
 from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
 from strandline_operator.kubernetes.plan import Key, is_owned, key_of

@@ -23,9 +23,9 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster.bucket_spec import AZURE, S3, SECRET_KEYS, provider_of, url_of
-from strandline_broker.cluster.model import GROUP, Object, cluster_state_name
-from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
+from strandline_cluster.bucket_spec import AZURE, S3, SECRET_KEYS, provider_of, url_of
+from strandline_cluster.model import GROUP, Object, cluster_state_name
+from strandline_cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     DEFAULT_RACK_KEY,

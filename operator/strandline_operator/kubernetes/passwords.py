@@ -15,8 +15,8 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import (
+from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.model import (
     API_VERSION,
     LABEL_CLUSTER,
     USER,
@@ -25,7 +25,7 @@ from strandline_broker.cluster.model import (
     User,
     new_secret,
 )
-from strandline_broker.cluster.store import Conflict, Invalid
+from strandline_cluster.store import Conflict, Invalid
 from strandline_operator.controller.user_passwords import (
     CA_KEY,
     Connection,

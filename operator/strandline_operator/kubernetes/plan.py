@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from strandline_broker.cluster.model import CLUSTER, Object
+from strandline_cluster.model import CLUSTER, Object
+from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes.blueprint import checksum
-from strandline_operator.validation.quantity import parse_quantity
 
 ANNOTATION_APPLIED: Final = "strandline.io/applied"
 # Kinds whose objects can become obsolete. All other objects exist as long as the Cluster does.

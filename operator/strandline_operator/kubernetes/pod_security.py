@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from strandline_operator.validation.schema import child_path, did_you_mean
+from strandline_cluster.validation.schema import child_path, did_you_mean
 
 _HOST_PATH: Final = "allowHostPath"
 _PRIVILEGED: Final = "allowPrivileged"

@@ -13,10 +13,10 @@ import logging
 import random
 from collections.abc import Callable, Iterator
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import LABEL_CLUSTER, BrokerLease, Endpoint, Object
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.model import LABEL_CLUSTER, BrokerLease, Endpoint, Object
+from strandline_cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import CONTAINER
 from strandline_operator.kubernetes.client import KubernetesClient, WatchEvent
 from strandline_operator.kubernetes.services import HTTP_PORT_NAME

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from strandline_broker.cluster.model import GROUP, LABEL_CLUSTER, Object
-from strandline_broker.cluster.restore_status import BootstrapSpec
+from strandline_cluster.model import GROUP, LABEL_CLUSTER, Object
+from strandline_cluster.restore_status import BootstrapSpec
+from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
-from strandline_operator.validation.quantity import parse_quantity
 
 LABEL_RESTORES: Final = f"{GROUP}/restores"
 _SOURCE_KEYS_DIRECTORY: Final = "/etc/strandline/source-credentials"

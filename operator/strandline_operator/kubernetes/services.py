@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from strandline_broker.cluster.model import LABEL_CLUSTER, Object
+from strandline_cluster.model import LABEL_CLUSTER, Object
 from strandline_operator.kubernetes.addresses import bootstrap_service_name, broker_service_name
 from strandline_operator.kubernetes.blueprint import (
     CLUSTER_IP,

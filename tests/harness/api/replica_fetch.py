@@ -15,7 +15,6 @@ from strandline_broker.api.handlers.fetch_replica import (
     HIGH_WATERMARK_DELAY_MS,
     ReplicaFetchHandler,
 )
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
@@ -31,6 +30,7 @@ from strandline_broker.wire.fetch import (
     encode_fetch_request,
 )
 from strandline_broker.wire.produce import ProduceResult, new_result
+from strandline_cluster.model import ReplicaRef
 
 TOPIC_ID = bytes(15) + b"t"
 VERSION = 17

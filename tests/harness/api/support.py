@@ -21,7 +21,16 @@ from strandline_broker.api.client_quotas import ClientQuotas
 from strandline_broker.api.context import LogDir, Request
 from strandline_broker.api.dispatch import FrameHandler, build_registry, cold_handler
 from strandline_broker.audit import Actor, AuditLog
-from strandline_broker.cluster.model import (
+from strandline_broker.config.broker import BrokerConfig
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.producers import ProducerEntry
+from strandline_broker.machine import Ticket, TxnPartition
+from strandline_broker.replica.partition import Marker
+from strandline_broker.replica.remote import OffsetAt
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire import cold
+from strandline_broker.wire.apis import ApiKey, decode_request_header
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
@@ -40,19 +49,10 @@ from strandline_broker.cluster.model import (
     new_object,
     new_partition_set,
 )
-from strandline_broker.cluster.patches import patch_topic_epoch
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.config.broker import BrokerConfig
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.producers import ProducerEntry
-from strandline_broker.machine import Ticket, TxnPartition
-from strandline_broker.replica.partition import Marker
-from strandline_broker.replica.remote import OffsetAt
-from strandline_broker.seams.clock import ManualClock
-from strandline_broker.wire import cold
-from strandline_broker.wire.apis import ApiKey, decode_request_header
+from strandline_cluster.patches import patch_topic_epoch
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.view import ClusterView
 
 CLUSTER_NAME = "dev"
 CLIENTS = "PLAINTEXT"

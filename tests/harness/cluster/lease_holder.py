@@ -8,12 +8,12 @@ from typing import Any
 from tests.harness.cluster.support import rng
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     LEASE,
     BrokerLease,
     Endpoint,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.sqlite_store import SqliteStore
 
 NAME = "dev-broker-1"
 

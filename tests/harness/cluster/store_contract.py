@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from tests.harness.cluster.support import add, partition, partition_set, replace, run, topic_object
 
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import (
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
     CLUSTER_STATE,
     LEASE,
     PARTITION_SET,
@@ -28,8 +28,8 @@ from strandline_broker.cluster.model import (
     Object,
     PartitionSet,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.store import (
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.store import (
     AlreadyExists,
     ClusterStore,
     Conflict,
@@ -40,8 +40,8 @@ from strandline_broker.cluster.store import (
     Invalid,
     NotFound,
 )
-from strandline_broker.cluster.transitions import shrink_isr
-from strandline_broker.cluster.user_credentials import (
+from strandline_cluster.transitions import shrink_isr
+from strandline_cluster.user_credentials import (
     UserEntry,
     change_credentials,
     credentials_secret_name,

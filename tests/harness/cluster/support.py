@@ -10,7 +10,7 @@ from uuid import UUID
 
 from tests.harness.net import idle_clock
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     TOPIC,
     BrokerIdentity,
     Object,

@@ -13,7 +13,6 @@ from typing import Any, TypeAlias, cast
 from tests.harness.replica.support import lead_alone, state_of
 from tests.harness.virtual_run import run as run
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.slot import Slot
@@ -26,6 +25,7 @@ from strandline_broker.replica.partition import FlushMode, Partition, Recovery
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import ReplicaRef
 
 TOPIC = "__consumer_offsets"
 NOW_MS = 1_700_000_000_000

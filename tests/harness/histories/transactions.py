@@ -15,7 +15,6 @@ from tests.harness.replica.support import state_of
 from tests.harness.replica.tiered_support import KEYS, MEMORY_BYTES, NOW_MS, sealed, uploader
 from tests.harness.replica.transactional import Seen, end, read_committed, read_committed_remote, write
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
@@ -24,6 +23,7 @@ from strandline_broker.replica.remote import TailState
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.uploader import producers_at
 from strandline_broker.wire.batch import iter_batches
+from strandline_cluster.model import ReplicaRef
 from strandline_tiered.epochs import history_of
 from strandline_tiered.manifest import (
     EntriesRemoved,

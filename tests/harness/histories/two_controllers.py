@@ -16,8 +16,9 @@ from typing import Any
 import pytest
 from tests.harness import virtual_run
 
-from strandline_broker.cluster import leaving, transitions
-from strandline_broker.cluster.model import (
+from strandline_broker.cluster import leaving
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
@@ -34,9 +35,9 @@ from strandline_broker.cluster.model import (
     PartitionState,
     new_object,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Conflict, NotFound, Operation, Subresource, Test
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Conflict, NotFound, Operation, Subresource, Test
 from strandline_operator.controller import loop, rebalances, scaling
 from strandline_operator.controller.loop import Controller
 

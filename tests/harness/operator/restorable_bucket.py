@@ -15,7 +15,7 @@ from tests.harness.tiered.bucket_support import (
     put_topic,
 )
 
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.sqlite_store import SqliteStore
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import TopicKeys
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from tests.harness.operator.trace_harness import Trace
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Object, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.model import CLUSTER, TOPIC, Object, new_object
+from strandline_cluster.sqlite_store import SqliteStore
 
 
 class StoredCluster:

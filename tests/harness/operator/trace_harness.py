@@ -16,8 +16,8 @@ from uuid import UUID
 
 from tests.harness.operator.decider import Decider
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import (
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     ANNOTATION_USES_TRANSACTIONS,
     CLUSTER,
     CLUSTER_STATE,
@@ -38,9 +38,9 @@ from strandline_broker.cluster.model import (
     new_object,
     parse_partitions,
 )
-from strandline_broker.cluster.patches import annotate_state, patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import StoreError
+from strandline_cluster.patches import annotate_state, patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make_plan

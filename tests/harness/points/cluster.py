@@ -19,13 +19,13 @@ from tests.harness.txn.cluster import Producer, leader_of, request
 from tests.simulation.combined.history import read_committed
 from tests.simulation.mutant import patched
 
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER
-from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.tiering.points.messages import Links
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import ACCESS_RULES, CLUSTER
+from strandline_cluster.restore_points import points_of
 from strandline_tiered.restore_point import load_newest_point
 
 KEEP = {"retention.ms": "-1"}

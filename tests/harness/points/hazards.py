@@ -20,20 +20,20 @@ from tests.harness.trio import patch_spec
 from tests.harness.txn.cluster import create, delete, leader_of
 from tests.simulation.mutant import patched
 
-from strandline_broker.cluster import restore_points
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
-from strandline_broker.cluster.model import (
+from strandline_broker.log.spares import Spares
+from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.points.writer import PointWriter
+from strandline_cluster import restore_points
+from strandline_cluster.acl import AclRule
+from strandline_cluster.internal_topics import TRANSACTION_STATE
+from strandline_cluster.model import (
     ACCESS_RULES,
     CREATED_BY_KAFKA_ADMIN,
     PARTITION_SET,
     TOPIC,
     AccessRules,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.log.spares import Spares
-from strandline_broker.security.acl import AclRule
-from strandline_broker.tiering.points.messages import Step
-from strandline_broker.tiering.points.writer import PointWriter
+from strandline_cluster.patches import patch_partitions
 from strandline_operator.controller.flush import request_flush
 from strandline_tiered.keys import points_prefix
 

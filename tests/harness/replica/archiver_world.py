@@ -19,12 +19,12 @@ from tests.harness.replica.tiered_support import (
 )
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.replica.partition import Partition, Recovery
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.uploader import SegmentUploader
+from strandline_cluster.model import ReplicaRef
 from strandline_tiered.effects import BucketEffects
 from strandline_tiered.keys import PartitionKeys
 

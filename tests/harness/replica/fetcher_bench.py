@@ -8,7 +8,6 @@ from typing import Any
 
 from tests.harness.doubles.sim_disk import SimDisk
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
@@ -19,6 +18,7 @@ from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.fetch import FetchRequest, decode_fetch, encode_fetch_response
+from strandline_cluster.model import ReplicaRef
 
 NOW_MS = 1_700_000_000_000
 TOPIC_ID = bytes(15) + b"t"

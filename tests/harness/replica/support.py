@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from strandline_broker.cluster.model import PartitionState, ReplicaRef
 from strandline_broker.replica.partition import Partition
+from strandline_cluster.model import PartitionState, ReplicaRef
 
 
 def state_of(

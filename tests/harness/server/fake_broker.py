@@ -6,21 +6,21 @@ from collections.abc import Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any
 
-from strandline_broker.cluster.model import (
-    ReplicaRef,
-)
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.loop_time import LoopTime
-from strandline_broker.security.quotas import DEFAULT, Entity, Limit
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.shard import TransactionShard
+from strandline_cluster.model import (
+    ReplicaRef,
+)
+from strandline_cluster.quotas import DEFAULT, Entity, Limit
+from strandline_cluster.view import ClusterCache
 
 
 def replication() -> Any:

@@ -7,10 +7,10 @@ from datetime import timedelta
 from tests.harness.in_process import eventually, until
 from tests.harness.raw_client import FETCH_V, fetch, produce, row
 
-from strandline_broker.cluster.model import TOPIC, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import TOPIC, new_object
 
 TRANSACTIONAL_ID = "app"
 _RETRIABLE = {

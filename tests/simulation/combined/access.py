@@ -15,10 +15,10 @@ from tests.simulation.combined.feature import FIRST_STEP_S, LAST_STEP_S, Action,
 from tests.simulation.combined.shares import GROUP, WORKERS
 from tests.simulation.schedule import Step
 
-from strandline_broker.cluster.model import ACCESS_RULES, CREATED_BY_KAFKA_ADMIN, AccessRules
-from strandline_broker.cluster.store import NotFound
 from strandline_broker.net.connection import Connection
-from strandline_broker.security.acl import AclRule
+from strandline_cluster.acl import AclRule
+from strandline_cluster.model import ACCESS_RULES, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_cluster.store import NotFound
 from strandline_tiered.cluster_record import decode_record
 from strandline_tiered.keys import parse_record_key
 

@@ -10,7 +10,7 @@ from tests.harness.load_polls import ModelledLoad
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.schedule import BROKERS, Step
 
-from strandline_broker.cluster.model import REBALANCE, Rebalance
+from strandline_cluster.model import REBALANCE, Rebalance
 from strandline_operator.controller import balancing, tier_poller
 from strandline_operator.controller.broker_http import TIMEOUT_S
 from strandline_operator.controller.loop import Controller
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
     from tests.simulation.mutant import Patch
 
-    from strandline_broker.cluster.model import BrokerLease, Object
+    from strandline_cluster.model import BrokerLease, Object
 
 _WINDOW_S = 1
 """Shorter than the setting allows, because faults rarely leave a cluster alone for longer."""

@@ -15,10 +15,10 @@ from tests.simulation.bucket import short
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
 from tests.simulation.schedule import TopicPlan
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.log import retention
 from strandline_broker.tiering import scrub
 from strandline_broker.tiering.uploader import FileSource
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_tiered.keys import ClaimName, ManifestName, PartitionKeys, parse_key
 from strandline_tiered.manifest import Entry, PageRef
 

@@ -10,10 +10,10 @@ from tests.simulation.combined.feature import Draft, Feature
 from tests.simulation.probes import read_batches
 from tests.simulation.schedule import BROKERS, TopicPlan
 
-from strandline_broker.cluster import internal_topics
 from strandline_broker.replica import compaction
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import read_header
+from strandline_cluster import internal_topics
 
 if TYPE_CHECKING:
     from tests.simulation.combined.feature import World

@@ -16,14 +16,14 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.tiering import tiered_config
 from tests.simulation.schedule import BROKERS, TopicPlan
 
-from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, PartitionSet, new_object
-from strandline_broker.cluster.store import NotFound
+from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, PartitionSet, new_object
+from strandline_cluster.store import NotFound
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
 
 if TYPE_CHECKING:
     from tests.simulation.seats import Seat
 
-    from strandline_broker.cluster.model import Object
+    from strandline_cluster.model import Object
 
 DELETABLE = "d"
 LOCAL_CONFIG = {

@@ -12,7 +12,7 @@ from tests.simulation.admin import Admin
 from tests.simulation.combined.history import History
 from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan, TransactionPlan
 
-from strandline_broker.security.acl import Permission
+from strandline_cluster.acl import Permission
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from tests.simulation.seats import Seats
     from tests.simulation.tiers import Tiers
 
-    from strandline_broker.cluster.model import Object, PartitionState
     from strandline_broker.replica.partition import Partition
+    from strandline_cluster.model import Object, PartitionState
 
 DURATION_S = 30.0
 FIRST_STEP_S = 3.0

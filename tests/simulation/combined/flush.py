@@ -11,7 +11,7 @@ from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.frames import ChannelClosed
 
-from strandline_broker.cluster.flush import (
+from strandline_cluster.flush import (
     ANNOTATION_REQUEST,
     FlushPhase,
     FlushState,
@@ -19,7 +19,7 @@ from strandline_broker.cluster.flush import (
     is_opted_out,
     request_of,
 )
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     PARTITION_SET,
@@ -27,7 +27,7 @@ from strandline_broker.cluster.model import (
     ClusterState,
     Object,
 )
-from strandline_broker.cluster.patches import swap_annotation
+from strandline_cluster.patches import swap_annotation
 from strandline_operator.controller.flush import request_flush
 from strandline_tiered.cluster_record import decode_record
 from strandline_tiered.flush_digest import contents_digest

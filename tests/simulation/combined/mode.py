@@ -38,7 +38,7 @@ from tests.simulation.tiering_schedule import tiering_settings
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
 
-    from strandline_broker.cluster.model import Object
+    from strandline_cluster.model import Object
 
 COMBINED_SEEDS = 4_000_000
 # `Records` is last, because its inspection lets time pass. `Shares` may flush the bucket for `Restore`.

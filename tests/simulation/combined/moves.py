@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.combined.feature import FIRST_STEP_S, LAST_STEP_S, Action, Draft, Feature
 from tests.simulation.schedule import BROKERS, Step
 
-from strandline_broker.cluster.model import PARTITION_SET, PartitionSet
+from strandline_cluster.model import PARTITION_SET, PartitionSet
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.model import Object
+    from strandline_cluster.model import Object
 
 _MACHINES = BROKERS + 1
 

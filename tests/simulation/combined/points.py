@@ -17,10 +17,10 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.history import GroupPartition, History, Outcome, Seen, Transaction
 from tests.simulation.faults import CLOCK_OFF_MS
 
-from strandline_broker.cluster import restore_points
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.tiering.points.attempt import Attempt
+from strandline_cluster import restore_points
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.restore_points import points_of
 from strandline_tiered.keys import PointName
 from strandline_tiered.restore_point import load_newest_point, load_parts
 

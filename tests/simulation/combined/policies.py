@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.combined.compaction import COMPACTED
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 
-from strandline_broker.cluster.model import TOPIC
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.tiering import archiver
+from strandline_cluster.model import TOPIC
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

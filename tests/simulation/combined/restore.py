@@ -25,11 +25,11 @@ from tests.simulation.combined.feature import Feature, World
 from tests.simulation.combined.history import GroupPartition, Replay, Seen, read_committed
 from tests.simulation.combined.share_history import check_restored_start_offsets
 
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_broker.log.transactions import decode_aborted
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.restore.objects import make_objects, tiers
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_tiered.keys import SegmentName, parse_key
 from strandline_tiered.object_store import PartsSource
 from strandline_tiered.offsets_snapshot import decode_offsets

@@ -12,12 +12,12 @@ from tests.simulation.schedule import Step, TopicPlan
 
 from strandline_broker.api.share_delivery.operation import ShareOperation
 from strandline_broker.api.share_delivery.sessions import ShareSessions
-from strandline_broker.cluster import tenancy
 from strandline_broker.delivery import batches, leader
 from strandline_broker.share import partition
 from strandline_broker.share.coordinator.shard import ShareShard
 from strandline_broker.share.partition import SharePartition
 from strandline_broker.share.state import UNSET
+from strandline_cluster import tenancy
 
 
 def _store_only_start_offsets() -> list[Patch]:

@@ -32,11 +32,11 @@ from tests.simulation.frames import ChannelClosed
 from tests.simulation.loop import current_process
 from tests.simulation.schedule import Step
 
-from strandline_broker.cluster.flush import request_of
-from strandline_broker.cluster.model import CLUSTER, Cluster
 from strandline_broker.delivery.leader import SharePartitionLeader
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
+from strandline_cluster.flush import request_of
+from strandline_cluster.model import CLUSTER, Cluster
 from strandline_operator.controller.flush import request_flush
 
 if TYPE_CHECKING:
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from tests.simulation.journal import TopicPartition
     from tests.simulation.mutant import Patch
 
-    from strandline_broker.cluster.model import Object
     from strandline_broker.wire.share import AcquiredRecords
+    from strandline_cluster.model import Object
 
 GROUP = "queue"
 WORKERS = 3

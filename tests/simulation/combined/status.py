@@ -21,10 +21,10 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.mutant import Patch, patched
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_operator.controller.broker_http import TIMEOUT_S
 from strandline_operator.controller.health_poller import HealthPoller
 from strandline_operator.controller.loop import Controller
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from tests.simulation.client import SimClient
     from tests.simulation.journal import TopicPartition
 
-    from strandline_broker.cluster.model import BrokerLease
+    from strandline_cluster.model import BrokerLease
 
 CANARY = "canary"
 RULE = "green while clients fail"

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.suspension import SuspensionPhase, suspension_of
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.suspension import SuspensionPhase, suspension_of
 from strandline_operator.controller import suspension
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
     from tests.simulation.mutant import Patch
 
-    from strandline_broker.cluster.model import Object
+    from strandline_cluster.model import Object
 
 _POLL_S = 0.2
 

@@ -19,17 +19,17 @@ from tests.simulation.combined.share_workers import ShareGroup
 from tests.simulation.schedule import BROKERS, Step
 
 from strandline_broker.api.authorization import AccessRequirement
-from strandline_broker.cluster.model import ACCESS_RULES, TOPIC, USER, new_object
-from strandline_broker.cluster.store import NotFound
-from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
-from strandline_broker.security.acl import Operation, ResourceType
-from strandline_operator.validation.manifests import validate
+from strandline_cluster.acl import Operation, ResourceType
+from strandline_cluster.model import ACCESS_RULES, TOPIC, USER, new_object
+from strandline_cluster.store import NotFound
+from strandline_cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_cluster.validation.manifests import validate
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
     from tests.simulation.node import Node
 
-    from strandline_broker.cluster.model import Object
+    from strandline_cluster.model import Object
 
 TENANTS = ("shop", "bank")
 JOBS, GROUP = "shop.jobs", "shop.workers"

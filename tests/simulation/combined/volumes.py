@@ -19,7 +19,6 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.schedule import BROKERS, Step
 
 from strandline_broker.api.handlers.fetch import FetchHandler
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.problems import Kind, Problems, Tier
@@ -30,6 +29,7 @@ from strandline_broker.wire.batch import (
     MAGIC_OFFSET,
     iter_batches,
 )
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 
 if TYPE_CHECKING:
     from tests.harness.doubles.sim_disk import Inode

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from tests.simulation.network import SimStream
     from tests.simulation.node import Node
 
-    from strandline_broker.cluster.model import PartitionState
     from strandline_broker.replica.partition import Partition
     from strandline_cli.mirror.spec import MirrorSpec
+    from strandline_cluster.model import PartitionState
 
 _BROKER_SETTINGS = {
     "default_replication_factor": str(REPLICAS),

@@ -14,10 +14,10 @@ from tests.simulation.mirroring.history import Observer
 from tests.simulation.mirroring.schedule import COMPACTED, REPLICAS, SOURCE, TARGET, TIERED, UNCLEAN
 from tests.simulation.mirroring.sites import CopierHost, Site
 
-from strandline_broker.cluster.model import TOPIC, new_object
-from strandline_broker.cluster.store import NotFound
 from strandline_broker.replica.partition import Partition
 from strandline_cli.mirror.spec import MirrorSpec, Selector
+from strandline_cluster.model import TOPIC, new_object
+from strandline_cluster.store import NotFound
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient

@@ -27,7 +27,6 @@ from strandline_broker.authentication.peer_tls import (
     make_key,
     plain_brokers,
 )
-from strandline_broker.cluster.model import ANNOTATION_CERTIFICATE, BrokerLease
 from strandline_broker.config.broker import load
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import PeerError
@@ -35,6 +34,7 @@ from strandline_broker.net.server import ListenerConfig, Server
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import ANNOTATION_CERTIFICATE, BrokerLease
 
 KEYS = [make_key(f"broker-{broker_id}") for broker_id in range(3)]
 

@@ -23,15 +23,15 @@ from tests.harness.commands import invoke
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S
 
-from strandline_broker.cluster.model import (
-    CLUSTER,
-    new_object,
-)
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_cli.dev.processes import (
     BrokerProcess,
 )
 from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import (
+    CLUSTER,
+    new_object,
+)
+from strandline_cluster.sqlite_store import SqliteStore
 
 pytestmark = pytest.mark.long_running
 HERE = Path(__file__).parent

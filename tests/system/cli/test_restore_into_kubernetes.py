@@ -12,16 +12,16 @@ from tests.harness.tiered.bucket_support import (
     OLD,
 )
 
-from strandline_broker.cluster.model import (
+from strandline_cli.commands.tier_bucket import BucketChoice
+from strandline_cli.commands.tier_restore import RestoreOptions, in_kubernetes
+from strandline_cli.commands.tier_restore import restore as carry_out
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     PARTITION_SET,
     PartitionSet,
     new_object,
 )
-from strandline_cli.commands.tier_bucket import BucketChoice
-from strandline_cli.commands.tier_restore import RestoreOptions, in_kubernetes
-from strandline_cli.commands.tier_restore import restore as carry_out
 from strandline_tiered.restore_plan import Choice
 
 

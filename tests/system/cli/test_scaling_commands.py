@@ -15,7 +15,11 @@ import pytest
 from click.testing import CliRunner, Result
 from tests.harness.cluster.support import partition, partition_set
 
-from strandline_broker.cluster.model import (
+from strandline_cli.commands.scaling import Snapshot, move_row
+from strandline_cli.main import main
+from strandline_cli.store import summary
+from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import (
     CLUSTER,
     LABEL_CREATED_BY,
     REBALANCE,
@@ -29,11 +33,7 @@ from strandline_broker.cluster.model import (
     RebalanceMode,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_cli.commands.scaling import Snapshot, move_row
-from strandline_cli.main import main
-from strandline_cli.store import summary
-from strandline_cli.store.layout import DataDir
+from strandline_cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR
 
 

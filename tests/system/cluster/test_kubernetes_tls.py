@@ -16,13 +16,13 @@ from tests.harness.cluster.support import run
 from tests.harness.net.certificates import Authority
 
 from strandline_broker.authentication.token_issuer import _trust
-from strandline_broker.cluster.kubernetes_access import (
+from strandline_cluster.kubernetes_access import (
     Access,
     from_kubeconfig,
     from_pod,
 )
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.store import Unavailable
 from strandline_operator.kopf_app.connection import Connection
 
 

@@ -12,10 +12,10 @@ from tests.harness.cluster.support import run
 from tests.harness.waiting import wait_for
 
 from strandline_broker.cluster.lease_keeper import LeaseThread
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     LEASE,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.sqlite_store import SqliteStore
 
 
 def renewals(path: Path) -> int:

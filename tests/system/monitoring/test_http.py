@@ -14,13 +14,6 @@ from tests.harness.net import idle_clock
 from tests.harness.ports import reserve_ports
 from tests.harness.server.fake_broker import Replicas, fake_broker
 
-from strandline_broker.cluster.model import (
-    PARTITION_SET,
-    PartitionState,
-    ReplicaRef,
-    derive_topic_id,
-    new_partition_set,
-)
 from strandline_broker.monitoring import http
 from strandline_broker.monitoring.group_lag import GroupLag, Lags
 from strandline_broker.monitoring.http import CACHE_TTL_S, HttpServer
@@ -29,6 +22,13 @@ from strandline_broker.monitoring.reports import RateSampler, report
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.replica.copying import FIRST_RATE
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import (
+    PARTITION_SET,
+    PartitionState,
+    ReplicaRef,
+    derive_topic_id,
+    new_partition_set,
+)
 
 
 class Fields(SimpleNamespace):

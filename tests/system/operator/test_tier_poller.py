@@ -14,7 +14,7 @@ from aiohttp import web
 from tests.harness.cluster.support import partition_set
 from tests.harness.net import idle_clock
 
-from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
+from strandline_cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
 from strandline_operator.controller import broker_http
 from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.tier_poller import TierPoller

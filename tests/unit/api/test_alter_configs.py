@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, led, partition_set, run
 
-from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, ClusterState, PartitionSet
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, ClusterState, PartitionSet
 
 TOPICS, BROKERS, LOGGERS, METRICS, GROUPS = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = 0, 1, 2, 3

@@ -8,8 +8,8 @@ import pytest
 from tests.harness.api.support import CLUSTER_NAME, add_topic, broker, lease, led, partition_set, run
 from tests.harness.api.topic_requests import assignments, create, grow, make, reassign, topic, wish
 
-from strandline_broker.cluster.model import CLUSTER_STATE, LEASE, ClusterState
 from strandline_broker.errors import ErrorCode
+from strandline_cluster.model import CLUSTER_STATE, LEASE, ClusterState
 
 SPEC = {"replicas": 4, "cordonedBrokers": [1], "drainedBrokers": [2]}
 REFUSED = ErrorCode.INVALID_REPLICA_ASSIGNMENT

@@ -9,8 +9,8 @@ import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
 from tests.harness.api.topic_requests import grow, make, wish
 
-from strandline_broker.cluster.model import LEASE, NO_LEADER, TOPIC, PartitionState
 from strandline_broker.errors import ErrorCode
+from strandline_cluster.model import LEASE, NO_LEADER, TOPIC, PartitionState
 
 
 def count_of(fake: FakeBroker, name: str) -> int:

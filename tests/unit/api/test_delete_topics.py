@@ -8,9 +8,9 @@ from uuid import UUID, uuid4
 import pytest
 from tests.harness.api.support import CLUSTER_NAME, FakeBroker, add_topic, broker, led, partition_set, run
 
-from strandline_broker.cluster.model import TOPIC, Topic, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import TOPIC, Topic, new_object
 
 UNKNOWN = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 

@@ -17,10 +17,10 @@ from tests.harness.api.support import (
 )
 
 from strandline_broker.api.context import LogDir, LogDirReplica
-from strandline_broker.cluster.model import CLUSTER_STATE, LEASE, BrokerPhase
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.producers import ProducerBatch, ProducerEntry
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import CLUSTER_STATE, LEASE, BrokerPhase
 
 DIRECTORY = LogDir(
     "/data/logs",

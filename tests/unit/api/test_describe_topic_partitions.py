@@ -8,10 +8,10 @@ from typing import Any
 from tests.harness.api.support import FakeBroker, FakeConnection, add_topic, broker, led, partition_set, run
 
 from strandline_broker.api import authorization
-from strandline_broker.cluster.model import PARTITION_SET, ReplicaRef
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import ResourceType
+from strandline_cluster.model import PARTITION_SET, ReplicaRef
 
 Page = list[tuple[str, list[int]]]
 

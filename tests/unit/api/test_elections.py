@@ -10,7 +10,9 @@ import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
 from tests.harness.api.topic_requests import reassign
 
-from strandline_broker.cluster.model import (
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import (
     LEASE,
     NO_LEADER,
     PARTITION_SET,
@@ -21,8 +23,6 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     Topic,
 )
-from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
 
 PREFERRED, UNCLEAN = 0, 1
 OFFLINE = PartitionState(replicas=(5,), isr=led(5).isr, leader=NO_LEADER, leader_epoch=2)

@@ -21,10 +21,10 @@ from tests.harness.api.support import (
 from strandline_broker.api import authorization
 from strandline_broker.api.handlers import metadata
 from strandline_broker.api.handlers.metadata import MetadataHandler
-from strandline_broker.cluster.model import LEASE, PARTITION_SET, TOPIC, BrokerPhase, new_object
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import ResourceType
+from strandline_cluster.model import LEASE, PARTITION_SET, TOPIC, BrokerPhase, new_object
 
 
 def ask(

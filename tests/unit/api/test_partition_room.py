@@ -9,9 +9,9 @@ import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, call_frame, led, partition_set, run
 
 from strandline_broker.api.handlers.metadata import MetadataHandler
-from strandline_broker.cluster.model import CLUSTER_STATE, TOPIC, ClusterState, cluster_state_name, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import CLUSTER_STATE, TOPIC, ClusterState, cluster_state_name, new_object
 
 
 async def create(fake: FakeBroker, *partitions: int) -> list[Any]:

@@ -12,7 +12,6 @@ from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led,
 from tests.harness.txn.support import Driver
 
 from strandline_broker.api.handlers.api_versions import features
-from strandline_broker.cluster.model import ANNOTATION_INCARNATION, ANNOTATION_TRANSACTIONS, LEASE
 from strandline_broker.coordinator.commit_hold import CommitHold
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import ErrorCode
@@ -20,6 +19,7 @@ from strandline_broker.machine import Effects, Ticket, TxnPartition
 from strandline_broker.replica.partition import Marker
 from strandline_broker.txn.shard import TransactionShard
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import ANNOTATION_INCARNATION, ANNOTATION_TRANSACTIONS, LEASE
 
 NONE = ErrorCode.NONE
 

@@ -10,9 +10,9 @@ import pytest
 from tests.harness.peers.support import OTHER_TOKEN, TOKEN
 
 from strandline_broker.authentication.inter_broker import TokenFile, warn_once_others_appear
-from strandline_broker.cluster.model import LEASE, BrokerLease, Endpoint
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.view import ClusterView
+from strandline_cluster.model import LEASE, BrokerLease, Endpoint
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.view import ClusterView
 
 
 class Written:

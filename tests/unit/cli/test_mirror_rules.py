@@ -3,7 +3,6 @@
 import click
 import pytest
 
-from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
@@ -13,6 +12,7 @@ from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.rules import Comparison, Evidence, Setting
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType
 
 
 def build(*offsets, value=b"v", **fields):

@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from strandline_broker.cluster import cluster_settings, internal_topics
-from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-from strandline_broker.cluster.topic_config import InvalidTopicConfig, validate
+from strandline_cluster import cluster_settings, internal_topics
+from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.topic_config import InvalidTopicConfig, validate
 
 
 def test_the_defaults_are_kafkas() -> None:

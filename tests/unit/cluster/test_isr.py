@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from tests.harness.cluster.support import broker, live, offline, partition, partition_set, refs
 
-from strandline_broker.cluster.model import BrokerIdentity, PartitionState, ReplicaRef
-from strandline_broker.cluster.transitions import (
+from strandline_cluster.model import BrokerIdentity, PartitionState, ReplicaRef
+from strandline_cluster.transitions import (
     RULES,
     FollowerProgress,
     change_config,

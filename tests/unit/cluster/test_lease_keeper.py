@@ -13,7 +13,7 @@ from tests.harness.cluster.support import replace
 from tests.harness.virtual_run import run
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, Pulse
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     LEASE,
     BrokerLease,
     BrokerPhase,
@@ -22,8 +22,8 @@ from strandline_broker.cluster.model import (
     format_partitions,
     parse_partitions,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Conflict, Operation, Subresource, Test, Unavailable
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Conflict, Operation, Subresource, Test, Unavailable
 
 
 async def until(store: SqliteStore, predicate: Callable[[BrokerLease], bool]) -> BrokerLease:

@@ -8,7 +8,7 @@ import pytest
 from tests.harness.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.leaving import is_retired, placement_obstacle, retirement_round
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     BrokerLease,
     Cluster,

@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, topic_object
 
-from strandline_broker.cluster.model import (
+from strandline_broker.log.config import LogConfig
+from strandline_cluster.model import (
     MALFORMED,
     BrokerLease,
     BrokerPhase,
@@ -30,7 +31,6 @@ from strandline_broker.cluster.model import (
     topic_label,
     topic_object_name,
 )
-from strandline_broker.log.config import LogConfig
 
 broker_ids = st.integers(0, 500)
 members = st.lists(st.builds(ReplicaRef, broker_ids, st.integers(1, 2**53 - 1)), max_size=4).map(tuple)

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 from tests.harness.cluster.support import partition, partition_set, refs
 
-from strandline_broker.cluster import json_patch
-from strandline_broker.cluster.model import PartitionSet
-from strandline_broker.cluster.patches import Patch, patch_partitions, patch_topic_epoch
-from strandline_broker.cluster.transitions import (
+from strandline_cluster import json_patch
+from strandline_cluster.model import PartitionSet
+from strandline_cluster.patches import Patch, patch_partitions, patch_topic_epoch
+from strandline_cluster.transitions import (
     add_partitions,
     change_config,
     mark_deleting,

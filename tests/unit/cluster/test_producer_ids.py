@@ -9,11 +9,11 @@ import pytest
 from tests.harness.cluster.support import rng
 from tests.harness.virtual_run import run
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import NotFound
 from strandline_broker.coordinator.producer_ids import BLOCK_SIZE, allocate_block, next_block
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import NotFound
 
 
 def test_blocks_follow_each_other() -> None:

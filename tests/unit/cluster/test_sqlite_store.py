@@ -12,7 +12,7 @@ import pytest
 from tests.harness.cluster.store_contract import StoreContract, collect, names, put
 from tests.harness.cluster.support import replace, run, topic_object
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER_STATE,
     LABEL_TOPIC,
     LEASE,
@@ -23,8 +23,8 @@ from strandline_broker.cluster.model import (
     new_object,
     new_secret,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import ClusterStore, Gone, Invalid, Unavailable
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import ClusterStore, Gone, Invalid, Unavailable
 
 
 class TestSqliteStore(StoreContract):

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from tests.harness.cluster.support import broker, partition_set
 from tests.harness.search import examples
 
-from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState
-from strandline_broker.cluster.placement import Load, assign, assign_replicas, with_factor
-from strandline_broker.cluster.transitions import (
+from strandline_cluster.model import NO_LEADER, BrokerIdentity, PartitionState
+from strandline_cluster.placement import Load, assign, assign_replicas, with_factor
+from strandline_cluster.transitions import (
     Election,
     ElectionResult,
     FollowerProgress,

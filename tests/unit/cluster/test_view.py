@@ -14,7 +14,8 @@ from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, re
 from tests.harness.virtual_run import run, run_with_processes
 from tests.simulation.loop import VirtualLoop
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -32,12 +33,11 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Event, EventType, Gone, Unavailable
-from strandline_broker.cluster.transitions import shrink_isr
-from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterCache, ClusterView
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Event, EventType, Gone, Unavailable
+from strandline_cluster.transitions import shrink_isr
+from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterCache, ClusterView
 
 LEASE_1 = BrokerLease(1, "start", 5, {"PLAIN": Endpoint("h", 9092)}, cluster="dev", renew_time="t1")
 

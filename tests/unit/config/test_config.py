@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from strandline_broker.cluster.model import Authorization
 from strandline_broker.config.broker import STANDARD_AUTHORIZER, BrokerConfig, ConfigError, load, spec_of
+from strandline_cluster.model import Authorization
 
 NEEDED = ["broker_id=3", "data_dir=/data", "store=sqlite:/data/cluster.db"]
 

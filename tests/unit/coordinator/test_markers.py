@@ -10,8 +10,6 @@ import pytest
 from tests.harness.api.support import lease, led, partition_set
 from tests.harness.coordinator.support import run
 
-from strandline_broker.cluster.model import LEASE, PARTITION_SET, PartitionSet
-from strandline_broker.cluster.view import ClusterCache, ClusterView
 from strandline_broker.coordinator import markers, transaction_gate
 from strandline_broker.coordinator.markers import Job, MarkerSender
 from strandline_broker.coordinator.purged import PurgedPartitions
@@ -23,6 +21,8 @@ from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import Marker
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import LEASE, PARTITION_SET, PartitionSet
+from strandline_cluster.view import ClusterCache, ClusterView
 
 NONE = ErrorCode.NONE
 _HEADER_BYTES = 9

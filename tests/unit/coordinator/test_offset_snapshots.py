@@ -18,7 +18,6 @@ from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, Scripte
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.coordinator.slot import Slot
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.records import encode_offset_key
@@ -27,6 +26,7 @@ from strandline_broker.group.shard import GroupShard
 from strandline_broker.tiering import offset_snapshots
 from strandline_broker.tiering.offset_snapshots import COLLECT_EVERY, TAKEOVER_S, OffsetSnapshots
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import ReplicaRef
 from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import load_newest_offsets
 from strandline_tiered.object_store import Unavailable

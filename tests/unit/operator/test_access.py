@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strandline_broker.cluster.model import CLUSTER, BrokerLease, Cluster, new_object
+from strandline_cluster.model import CLUSTER, BrokerLease, Cluster, new_object
 from strandline_operator.controller.status import Tally, cluster_status
 from strandline_operator.controller.world import World
 

@@ -15,7 +15,8 @@ from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.harness.operator.rule_cases import STORED_INVALID_USER
 
 from strandline_broker.api.topics import kafka_admin
-from strandline_broker.cluster.model import (
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     LABEL_CLUSTER,
@@ -23,23 +24,22 @@ from strandline_broker.cluster.model import (
     AccessRules,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Event, EventType
-from strandline_broker.cluster.user_credentials import (
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Event, EventType
+from strandline_cluster.user_credentials import (
     UserEntry,
     change_credentials,
     entries_of,
     read_credentials,
 )
-from strandline_broker.cluster.view import ClusterCache
-from strandline_broker.security.acl import AclRule, Operation, ResourceType
+from strandline_cluster.validation.manifests import validate
+from strandline_cluster.validation.schema import ManifestError
+from strandline_cluster.view import ClusterCache
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.orphans import Orphans
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import broker_settings, credentials_secret, pod_template
-from strandline_operator.validation.manifests import validate
-from strandline_operator.validation.schema import ManifestError
 
 
 def blueprint_with(**authentication):

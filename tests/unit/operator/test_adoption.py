@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from tests.harness.operator.trace_harness import Trace
 
-from strandline_broker.cluster.model import PARTITION_SET, TOPIC, PartitionSet, new_object
-from strandline_broker.cluster.transitions import target_of
-from strandline_operator.validation.manifests import validate
+from strandline_cluster.model import PARTITION_SET, TOPIC, PartitionSet, new_object
+from strandline_cluster.transitions import target_of
+from strandline_cluster.validation.manifests import validate
 
 CONFIG = {"cleanup.policy": "compact", "min.insync.replicas": "2", "retention.ms": "-1"}
 UNDELETE = {"strandline.io/undelete": "true"}

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from tests.harness.cluster.support import partition_set
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     LABEL_CREATED_BY,
     REBALANCE,
@@ -20,7 +20,8 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     new_object,
 )
-from strandline_broker.cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller import balancing
 from strandline_operator.controller.load_history import (
     LoadHistory,
@@ -31,7 +32,6 @@ from strandline_operator.controller.load_history import (
 from strandline_operator.controller.rebalances import Rebalances, Scaling, make_plan
 from strandline_operator.controller.topic_sizes import TopicBytes
 from strandline_operator.controller.world import World, group_sets
-from strandline_operator.validation.quantity import format_time
 
 GIB = 1 << 30
 TOPIC_ID = UUID(int=1)

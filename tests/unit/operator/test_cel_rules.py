@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from tests.harness.operator.rule_cases import CASES, Case
 
-from strandline_operator.validation import config_rules
-from strandline_operator.validation.manifests import validate
-from strandline_operator.validation.schema import ManifestError, definitions
+from strandline_cluster.validation import config_rules
+from strandline_cluster.validation.manifests import validate
+from strandline_cluster.validation.schema import ManifestError, definitions
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)

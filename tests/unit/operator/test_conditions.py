@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.conditions import Problem, Reason, conditions, flipped
-from strandline_operator.validation.quantity import format_time
 
 
 def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from strandline_operator.validation.config_rules import TABLES, config_problems, rules, with_rules
-from strandline_operator.validation.schema import (
+from strandline_cluster.validation.config_rules import TABLES, config_problems, rules, with_rules
+from strandline_cluster.validation.schema import (
     definitions_directory,
     evaluate,
     with_optional,

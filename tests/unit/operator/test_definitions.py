@@ -12,8 +12,16 @@ import orjson
 import pytest
 import yaml
 
-from strandline_broker.cluster import topic_config
-from strandline_broker.cluster.model import (
+from strandline_broker.security.quotas import MAX_QUOTAS
+from strandline_cluster import topic_config
+from strandline_cluster.acl import (
+    AclRule,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
+from strandline_cluster.model import (
     CLIENT_QUOTAS_MANAGER,
     KINDS,
     LEASE,
@@ -27,16 +35,9 @@ from strandline_broker.cluster.model import (
     is_object_name,
     new_partition_set,
 )
-from strandline_broker.security.acl import (
-    AclRule,
-    Operation,
-    PatternType,
-    Permission,
-    ResourceType,
-)
-from strandline_broker.security.quotas import MAX_QUOTAS, Entity, Limit, Quota
-from strandline_operator.validation.manifests import load_path
-from strandline_operator.validation.schema import (
+from strandline_cluster.quotas import Entity, Limit, Quota
+from strandline_cluster.validation.manifests import load_path
+from strandline_cluster.validation.schema import (
     Problem,
     definitions,
     definitions_directory,

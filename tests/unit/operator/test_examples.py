@@ -12,10 +12,10 @@ import pytest
 import yaml
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, named
 
-from strandline_broker.cluster import topic_config
+from strandline_cluster import topic_config
+from strandline_cluster.validation.manifests import load_path
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.objects import children
-from strandline_operator.validation.manifests import load_path
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "manifests" / "examples"
 PATHS = sorted(EXAMPLES.iterdir())

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from tests.harness.histories.two_controllers import check_history
 
-from strandline_broker.cluster.model import PartitionSet
+from strandline_cluster.model import PartitionSet
 
 
 def test_the_check_detects_illegal_transitions() -> None:

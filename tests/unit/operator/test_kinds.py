@@ -10,7 +10,8 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.commands import invoke, strandline
 
-from strandline_broker.cluster.model import (
+from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     KINDS,
@@ -20,11 +21,10 @@ from strandline_broker.cluster.model import (
     KindInfo,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_cli.store.layout import DataDir
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.validation.schema import definitions
 from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.controller.objects import Outcome
-from strandline_operator.validation.schema import definitions
 
 REF = {"clusterRef": {"name": "demo"}}
 

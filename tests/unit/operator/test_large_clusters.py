@@ -11,8 +11,8 @@ from uuid import UUID
 
 from tests.harness.operator.decider import Decider
 
-from strandline_broker.cluster import placement
-from strandline_broker.cluster.model import (
+from strandline_cluster import placement
+from strandline_cluster.model import (
     CLUSTER,
     TOPIC,
     TOPIC_FINALIZER,

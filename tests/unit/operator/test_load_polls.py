@@ -12,7 +12,7 @@ from tests.harness.cluster.support import partition_set
 from tests.harness.in_process import run
 from tests.harness.operator.kubernetes.builders import cluster_of
 
-from strandline_broker.cluster.model import BrokerLease, BrokerPhase, PartitionState, ReplicaRef
+from strandline_cluster.model import BrokerLease, BrokerPhase, PartitionState, ReplicaRef
 from strandline_operator.controller.tier_poller import TierPoller
 from strandline_operator.controller.world import group_sets
 

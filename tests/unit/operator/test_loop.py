@@ -11,8 +11,8 @@ from typing import Any
 
 from tests.harness import virtual_run
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
-from strandline_broker.cluster.model import (
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
@@ -26,11 +26,11 @@ from strandline_broker.cluster.model import (
     PartitionState,
     new_object,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Invalid
-from strandline_broker.cluster.transitions import FollowerProgress, grow_isr
-from strandline_broker.cluster.view import ClusterView
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Invalid
+from strandline_cluster.transitions import FollowerProgress, grow_isr
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.elections import PREFERRED_BATCH_SIZE

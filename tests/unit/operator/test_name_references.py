@@ -6,7 +6,7 @@ from pathlib import Path
 
 import yaml
 
-from strandline_operator.validation.schema import USER_KINDS, definitions
+from strandline_cluster.validation.schema import USER_KINDS, definitions
 
 FILE = Path(__file__).resolve().parents[3] / "manifests/gitops/name-references/references.yaml"
 REFERENCES = {one["kind"]: one["fieldSpecs"] for one in yaml.safe_load(FILE.read_text())["nameReference"]}

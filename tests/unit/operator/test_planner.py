@@ -13,7 +13,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.harness.search import examples
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     BrokerIdentity,
     Move,
     PartitionSet,
@@ -21,7 +21,7 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     new_partition_set,
 )
-from strandline_broker.cluster.placement import Load, assign_replicas
+from strandline_cluster.placement import Load, assign_replicas
 from strandline_operator.controller import planner
 from strandline_operator.controller.planner import NO_SIZES, Loads, Objective, PartitionLoad, Sizes, plan
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strandline_operator.validation.quantity import format_time, parse_duration_ms, parse_time_ms
+from strandline_cluster.validation.quantity import format_time, parse_duration_ms, parse_time_ms
 
 
 @pytest.mark.parametrize(

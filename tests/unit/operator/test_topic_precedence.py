@@ -3,7 +3,7 @@
 import pytest
 
 from strandline_broker.api.topics import new_topic_object
-from strandline_broker.cluster.model import TOPIC_FINALIZER, Topic
+from strandline_cluster.model import TOPIC_FINALIZER, Topic
 from strandline_operator.controller.world import Inventory
 
 

@@ -11,7 +11,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.harness.cluster.support import partition_set
 
-from strandline_broker.cluster.model import (
+from strandline_broker.replica.transaction_watch import HangingTransaction
+from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     NO_LEADER,
@@ -20,7 +21,6 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     StorageReport,
 )
-from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_operator.controller.conditions import Finding, Reason, conditions
 from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_problems
 from strandline_operator.controller.tier_poller import combine, combine_problems

@@ -10,9 +10,9 @@ from tests.harness.net.certificates import Authority
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import cluster_of
 
-from strandline_broker.cluster.model import USER, User, new_object, new_secret
-from strandline_broker.cluster.store import Invalid
 from strandline_cli.client import settings as client_settings
+from strandline_cluster.model import USER, User, new_object, new_secret
+from strandline_cluster.store import Invalid
 from strandline_operator.controller.user_passwords import Connection, sync_password
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection

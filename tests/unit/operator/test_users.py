@@ -15,8 +15,12 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import cluster_of
 
-from strandline_broker.cluster.kubernetes_api import Denied, KubernetesApi
-from strandline_broker.cluster.model import (
+from strandline_broker.security.users import ScramMechanism, stored_users
+from strandline_cli.client import settings as settings_file
+from strandline_cli.store import passwords as files
+from strandline_cli.store.passwords import FolderPasswords
+from strandline_cluster.kubernetes_api import Denied, KubernetesApi
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -27,15 +31,11 @@ from strandline_broker.cluster.model import (
     User,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.user_credentials import (
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_broker.security.users import ScramMechanism, stored_users
-from strandline_cli.client import settings as settings_file
-from strandline_cli.store import passwords as files
-from strandline_cli.store.passwords import FolderPasswords
 from strandline_operator.controller import users as module
 from strandline_operator.controller.user_passwords import Connection, StoredPassword, client_settings
 from strandline_operator.controller.users import UserController

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from strandline_operator.validation import manifests
-from strandline_operator.validation.manifests import load_path, load_text, validate
-from strandline_operator.validation.quantity import parse_quantity
-from strandline_operator.validation.schema import ManifestError
+from strandline_cluster.validation import manifests
+from strandline_cluster.validation.manifests import load_path, load_text, validate
+from strandline_cluster.validation.quantity import parse_quantity
+from strandline_cluster.validation.schema import ManifestError
 
 Change = Callable[[dict[str, Any]], Any]
 

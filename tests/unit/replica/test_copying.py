@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from strandline_broker.cluster.model import PartitionState, ReplicaRef
 from strandline_broker.net.metrics import Durations
 from strandline_broker.replica.copying import (
     FIRST_RATE,
@@ -24,6 +23,7 @@ from strandline_broker.replica.copying import (
     standing,
 )
 from strandline_broker.replica.throttle import ReplicationThrottle
+from strandline_cluster.model import PartitionState, ReplicaRef
 
 MIB = 1 << 20
 

@@ -8,13 +8,13 @@ import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.produce import ProduceResult, new_result
+from strandline_cluster.model import ReplicaRef
 
 NOW_MS = 1_700_000_000_000
 

@@ -15,8 +15,6 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import (
     GIVEN_UP_FILE,
@@ -28,6 +26,8 @@ from strandline_broker.replica.former_copies import (
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
+from strandline_cluster.view import ClusterCache
 
 TOPIC_ID = derive_topic_id("u", "t")
 KEY = (TOPIC_ID, 0)

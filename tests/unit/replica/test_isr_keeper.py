@@ -14,7 +14,15 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import state_of
 from tests.harness.replica.tiered_support import Waiter
 
-from strandline_broker.cluster.model import (
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
+from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition, decode_attempts
+from strandline_broker.replica.partition import FlushMode, Partition, Recovery
+from strandline_broker.replica.tier import PartitionTier, Renewal
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import new_result
+from strandline_cluster.model import (
     LEASE,
     PARTITION_SET,
     BrokerLease,
@@ -24,18 +32,10 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     new_partition_set,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Unavailable
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.log.config import LogConfig
-from strandline_broker.log.log import Log
-from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition, decode_attempts
-from strandline_broker.replica.partition import FlushMode, Partition, Recovery
-from strandline_broker.replica.tier import PartitionTier, Renewal
-from strandline_broker.seams.clock import ManualClock
-from strandline_broker.wire.batch import Record, build_batch
-from strandline_broker.wire.produce import new_result
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Unavailable
+from strandline_cluster.view import ClusterView
 
 TOPIC_ID = UUID(int=5)
 KEY: TopicIdPartition = (TOPIC_ID, 0)

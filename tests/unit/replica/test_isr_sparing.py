@@ -11,14 +11,14 @@ from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, rn
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.virtual_run import run
 
-from strandline_broker.cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.view import ClusterView
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.view import ClusterView
 
 LAG_MAX_S = 30.0
 NOW_MS = 1_700_000_000_000

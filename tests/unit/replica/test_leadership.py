@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import BrokerIdentity, PartitionState, ReplicaRef
 from strandline_broker.replica.leadership import JOIN_WITHIN_S, MAX_ATTEMPTS, Leadership
+from strandline_cluster.model import BrokerIdentity, PartitionState, ReplicaRef
 
 OWN = ReplicaRef(0, 1)
 ALL = (0, 1, 2)

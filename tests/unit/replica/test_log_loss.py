@@ -14,8 +14,6 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, FailingDisk, make_batch
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
@@ -23,6 +21,8 @@ from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.log_failures import LogFailures
+from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
+from strandline_cluster.view import ClusterCache
 
 LED = state_of((0, 1), (1, 1), leader=0)
 FOLLOWED = state_of((0, 1), (1, 1), leader=1)

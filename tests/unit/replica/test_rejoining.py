@@ -6,8 +6,8 @@ import itertools
 
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import BrokerIdentity, ReplicaRef
 from strandline_broker.replica.leadership import REJOIN_FIRST_S, REJOIN_MAX_S, Leadership
+from strandline_cluster.model import BrokerIdentity, ReplicaRef
 
 LIVE = {broker_id: BrokerIdentity(broker_id, 1, "i") for broker_id in range(3)}
 ALL = ((0, 1), (1, 1), (2, 1))

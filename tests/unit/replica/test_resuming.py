@@ -11,9 +11,6 @@ import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import PARTITION_SET, PartitionState, new_partition_set
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.view import ClusterView
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
@@ -23,6 +20,9 @@ from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import PARTITION_SET, PartitionState, new_partition_set
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.view import ClusterView
 
 NOW_MS = 1_700_000_000_000
 TOPIC_ID = UUID(int=5)

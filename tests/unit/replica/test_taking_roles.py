@@ -15,7 +15,12 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import (
+from strandline_broker.log.manager import LogManager
+from strandline_broker.replica.former_copies import FormerCopies
+from strandline_broker.replica.manager import ReplicaManager
+from strandline_broker.replica.partition import FlushMode
+from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
     ClusterState,
@@ -24,12 +29,7 @@ from strandline_broker.cluster.model import (
     derive_topic_id,
     new_partition_set,
 )
-from strandline_broker.cluster.view import ClusterCache
-from strandline_broker.log.manager import LogManager
-from strandline_broker.replica.former_copies import FormerCopies
-from strandline_broker.replica.manager import ReplicaManager
-from strandline_broker.replica.partition import FlushMode
-from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.view import ClusterCache
 
 LED = state_of((0, 1), leader=0)
 FOLLOWED = state_of((0, 1), (1, 1), leader=1)

@@ -13,14 +13,14 @@ import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import PARTITION_SET, derive_topic_id, new_partition_set
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
+from strandline_cluster.model import PARTITION_SET, derive_topic_id, new_partition_set
+from strandline_cluster.view import ClusterCache
 
 STATE = state_of((0, 1))
 

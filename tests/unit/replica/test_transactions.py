@@ -10,13 +10,13 @@ from tests.harness.log.support import NOW_MS, make_batch, read_all
 from tests.harness.replica import transactional
 from tests.harness.replica.support import lead_alone, state_of
 
-from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Marker, Partition
 from strandline_broker.wire.batch import iter_batches, iter_records, read_end_txn_marker
 from strandline_broker.wire.produce import ProduceResult, new_result
+from strandline_cluster.model import ReplicaRef
 
 PRODUCER = 7
 

@@ -14,8 +14,6 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.replica.support import state_of
 
-from strandline_broker.cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
@@ -24,6 +22,8 @@ from strandline_broker.replica.manager import RETRY_FIRST_S, RETRY_MAX_S, Replic
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
+from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
+from strandline_cluster.view import ClusterCache
 
 KEY = (UUID(int=1), 0)
 TOPIC_ID = derive_topic_id("u", "t")

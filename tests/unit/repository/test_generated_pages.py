@@ -12,10 +12,10 @@ from docs.generators.settings import broker_page, tiering_page, typed_default
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.api.dispatch import build_registry
-from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
-from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, TopicConfig
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.wire.apis import KAFKA_RANGES, ApiKey
+from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.topic_config import LONG_MAX, TABLE, TopicConfig
 from strandline_operator.kubernetes.objects import broker_settings
 
 
@@ -86,7 +86,13 @@ def test_docstrings_that_contradict_are_rejected(tmp_path: Path, titles: list[st
 
 def test_every_metric_that_the_manual_mentions_exists() -> None:
     metric = re.compile(r"`(strandline_\w+)`")
-    packages = {"strandline_broker", "strandline_cli", "strandline_operator", "strandline_tiered"}
+    packages = {
+        "strandline_broker",
+        "strandline_cli",
+        "strandline_cluster",
+        "strandline_operator",
+        "strandline_tiered",
+    }
     mentioned = {
         name for page in ROOT.glob("docs/**/*.md") for name in metric.findall(page.read_text("utf-8"))
     }

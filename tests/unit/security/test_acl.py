@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.search import examples
 
-from strandline_broker.security.acl import (
+from strandline_broker.security.authorizer import Authorizer
+from strandline_cluster.acl import (
     AclRule,
-    Authorizer,
     Operation,
     PatternType,
     Permission,

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from strandline_broker.security import quotas
-from strandline_broker.security.quotas import DEFAULT, Entity, Limit, Meter, Quota, QuotaRegistry
+from strandline_broker.security.quotas import Meter, QuotaRegistry
+from strandline_cluster.quotas import DEFAULT, Entity, Limit, Quota
 
 PRECEDENCE = [
     Entity("alice", "shop"),

@@ -8,8 +8,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from strandline_broker.cluster.model import ALL_BROKERS, ClusterState
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
@@ -19,6 +17,8 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import log_dirs
 from strandline_broker.server.replication import Throttles
 from strandline_broker.server.view_follower import DynamicConfig
+from strandline_cluster.model import ALL_BROKERS, ClusterState
+from strandline_cluster.view import ClusterCache
 
 
 def state(**configs: dict[str, str]) -> ClusterState:

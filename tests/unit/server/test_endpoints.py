@@ -13,12 +13,12 @@ import pytest
 from tests.harness.replica.tiered_support import LoopClock
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import Endpoint
 from strandline_broker.config.broker import load
 from strandline_broker.net.server import ListenerConfig
 from strandline_broker.seams.threads import SystemThreads
 from strandline_broker.server.endpoints import CHECK_INTERVAL_S, Advertised, Endpoints
 from strandline_broker.tasks import Tasks
+from strandline_cluster.model import Endpoint
 
 BOUND = 40000
 LISTENERS = (

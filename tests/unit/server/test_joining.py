@@ -9,8 +9,6 @@ from typing import Any
 import pytest
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.server.registration import (
     STALE_AFTER_S,
     UNAVAILABLE_AFTER_FAILURES,
@@ -19,6 +17,8 @@ from strandline_broker.server.registration import (
     wait_unless_needed,
 )
 from strandline_broker.server.replication import is_awaited
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.view import ClusterCache
 
 
 def now() -> float:

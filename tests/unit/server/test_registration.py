@@ -11,11 +11,11 @@ from typing import Any
 from tests.harness.replica.tiered_support import LoopClock
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, Object
-from strandline_broker.cluster.store import NotFound, Unavailable
 from strandline_broker.config.broker import load
 from strandline_broker.server.endpoints import Advertised
 from strandline_broker.server.registration import SHUTDOWN_UPDATE_TIMEOUT_S, Registration
+from strandline_cluster.model import BrokerLease, BrokerPhase, Endpoint, Object
+from strandline_cluster.store import NotFound, Unavailable
 
 HERE = Advertised({"CLIENTS": Endpoint("here", 9092)}, "a")
 THERE = Advertised({"CLIENTS": Endpoint("there", 9092)}, "b")

@@ -11,10 +11,10 @@ import pytest
 from tests.harness.cluster.support import partition, partition_set
 from tests.harness.doubles.sim_disk import SimDisk
 
-from strandline_broker.cluster.model import PARTITION_SET
-from strandline_broker.cluster.store import Event, EventType
-from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.server.volume import STATE_FILE, Identity, Volume
+from strandline_cluster.model import PARTITION_SET
+from strandline_cluster.store import Event, EventType
+from strandline_cluster.view import ClusterCache
 
 TOPICS = 300
 

@@ -17,8 +17,10 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.support import state_of
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import (
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicRecorder, TopicSweeper
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
     SLICE_SIZE,
@@ -28,9 +30,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_partition_set,
 )
-from strandline_broker.cluster.view import ClusterCache
-from strandline_broker.seams.clock import ManualClock
-from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicRecorder, TopicSweeper
+from strandline_cluster.view import ClusterCache
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName, TopicKeys
 from strandline_tiered.newest_objects import load_newest_topic_manifest
 from strandline_tiered.topic_manifest import FINAL, TopicManifest

@@ -15,8 +15,8 @@ from tests.simulation.network import SimNetwork
 from tests.simulation.store import MAX_LATE_S, STORE_HOST, MemoryStore, StoreFaults, StorePath
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.model import TOPIC
-from strandline_broker.cluster.store import ClusterStore, Gone, Unavailable
+from strandline_cluster.model import TOPIC
+from strandline_cluster.store import ClusterStore, Gone, Unavailable
 
 
 class TestMemoryStore(StoreContract):

@@ -22,7 +22,7 @@ from tests.harness.tiered.bucket_support import (
 )
 from tests.harness.tiered.restore_support import named, tiers
 
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for, share_partition_for
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for, share_partition_for
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import OffsetsName, TopicKeys
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition

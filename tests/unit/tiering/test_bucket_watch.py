@@ -14,11 +14,11 @@ from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, Lo
 from tests.harness.server.single_leader import Replicas
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import BrokerLease, StorageReport
 from strandline_broker.config.broker import load
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.tiering.bucket_watch import QUIET_S, BucketFindings, BucketWatch
+from strandline_cluster.model import BrokerLease, StorageReport
 from strandline_tiered.counting_store import CountingStore
 from strandline_tiered.probe import Capabilities
 

@@ -16,8 +16,9 @@ from tests.harness.replica.support import state_of
 from tests.harness.replica.tiered_support import LoopClock
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import (
+from strandline_broker.tiering.topic_records import TopicRecorder, is_recorded, topics_to_record
+from strandline_cluster import transitions
+from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
     SLICE_SIZE,
@@ -26,9 +27,8 @@ from strandline_broker.cluster.model import (
     PartitionState,
     new_partition_set,
 )
-from strandline_broker.cluster.store import Event, EventType
-from strandline_broker.cluster.view import ClusterView
-from strandline_broker.tiering.topic_records import TopicRecorder, is_recorded, topics_to_record
+from strandline_cluster.store import Event, EventType
+from strandline_cluster.view import ClusterView
 from strandline_tiered.keys import TopicKeys, TopicManifestName
 from strandline_tiered.newest_objects import load_newest_topic_manifest, write_topic_manifest
 from strandline_tiered.topic_manifest import TopicManifest, decode_topic_manifest

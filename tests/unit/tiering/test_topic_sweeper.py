@@ -14,10 +14,10 @@ from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, Scripte
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.cluster.model import BrokerLease, BrokerPhase, ClusterState, PartitionSet
-from strandline_broker.cluster.view import ClusterView
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicSweeper, sweeper_id
+from strandline_cluster.model import BrokerLease, BrokerPhase, ClusterState, PartitionSet
+from strandline_cluster.view import ClusterView
 from strandline_tiered.keys import ClaimName, SegmentName, TopicKeys
 from strandline_tiered.topic_manifest import FINAL
 

@@ -13,11 +13,11 @@ from typing import Any
 from strandline_broker.api.authorization import READ_GROUP, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.transactions import error_for_version
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 
 KEY = ApiKey.ADD_OFFSETS_TO_TXN
 

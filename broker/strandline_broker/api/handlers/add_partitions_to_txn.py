@@ -19,11 +19,11 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import has_partition
 from strandline_broker.api.topics import is_internal
 from strandline_broker.api.transactions import error_for_version, partition_named
-from strandline_broker.cluster.mirroring import is_following
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.mirroring import is_following
 
 KEY = ApiKey.ADD_PARTITIONS_TO_TXN
 

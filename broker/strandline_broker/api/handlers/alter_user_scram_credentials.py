@@ -18,14 +18,6 @@ from strandline_broker.api.authorization import ALTER_CLUSTER
 from strandline_broker.api.changes import unreachable
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_admin
-from strandline_broker.cluster.store import Conflict, StoreError, Unavailable
-from strandline_broker.cluster.user_credentials import (
-    USER_KEY_PREFIX,
-    TooManyUsersError,
-    UserEntry,
-    change_credentials,
-    client_key,
-)
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.users import (
     MAX_SALT_BYTES,
@@ -37,6 +29,14 @@ from strandline_broker.security.users import (
     from_salted_password,
 )
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.store import Conflict, StoreError, Unavailable
+from strandline_cluster.user_credentials import (
+    USER_KEY_PREFIX,
+    TooManyUsersError,
+    UserEntry,
+    change_credentials,
+    client_key,
+)
 
 KEY = ApiKey.ALTER_USER_SCRAM_CREDENTIALS
 

@@ -18,7 +18,8 @@ from strandline_broker.api.changes import create_rules
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.describe_acls import check_enabled
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.security.acl import (
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import (
     AclRule,
     Operation,
     PatternType,
@@ -26,7 +27,6 @@ from strandline_broker.security.acl import (
     ResourceType,
     check_rule,
 )
-from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.CREATE_ACLS
 

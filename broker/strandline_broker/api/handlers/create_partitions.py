@@ -22,12 +22,12 @@ from strandline_broker.api.changes import check_topic, find_capacity, wait_until
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import reserve_partitions
-from strandline_broker.cluster.cluster_settings import PartitionCapacity
-from strandline_broker.cluster.model import NO_LEADER, Topic
-from strandline_broker.cluster.store import Operation
-from strandline_broker.cluster.view import TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cluster_settings import PartitionCapacity
+from strandline_cluster.model import NO_LEADER, Topic
+from strandline_cluster.store import Operation
+from strandline_cluster.view import TopicView
 
 KEY = ApiKey.CREATE_PARTITIONS
 

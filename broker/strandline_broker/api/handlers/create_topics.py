@@ -28,9 +28,9 @@ from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import NewTopic, plan_topic, reserve_partitions
-from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 
 KEY = ApiKey.CREATE_TOPICS
 

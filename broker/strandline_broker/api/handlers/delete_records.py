@@ -18,9 +18,9 @@ from strandline_broker.api.authorization import DELETE_TOPIC
 from strandline_broker.api.changes import unreachable
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import find_topic, is_internal
-from strandline_broker.cluster.store import Unavailable
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.store import Unavailable
 
 KEY = ApiKey.DELETE_RECORDS
 

@@ -20,10 +20,10 @@ from strandline_broker.api.changes import delete_topic, delete_unserved_topic
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import read_topic
-from strandline_broker.cluster.model import TOPIC
-from strandline_broker.cluster.store import StoreError
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import TOPIC
+from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection

@@ -13,10 +13,9 @@ from typing import Any
 
 from strandline_broker.api.authorization import DESCRIBE_CLUSTER
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
-from strandline_broker.cluster.model import CREATED_BY_KAFKA_ADMIN
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.security.acl import (
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import (
     ANY,
     MATCH,
     AclFilter,
@@ -27,7 +26,8 @@ from strandline_broker.security.acl import (
     ResourceType,
     normal_host,
 )
-from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
+from strandline_cluster.model import CREATED_BY_KAFKA_ADMIN
 
 KEY = ApiKey.DESCRIBE_ACLS
 

@@ -16,12 +16,12 @@ from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import ZERO_UUID, Row, check_share_groups, error_fields
 from strandline_broker.api.handlers.list_offsets import latest_offset
-from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.machine import Body
 from strandline_broker.share.state import UNSET, SharePartitionKey
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import NO_LEADER
 
 KEY = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
 

@@ -17,10 +17,10 @@ from strandline_broker.api import topics
 from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.brokers import live_brokers, offline_replicas
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.cluster.model import NO_LEADER, PartitionState
 from strandline_broker.errors import ErrorCode
-from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import ResourceType
+from strandline_cluster.model import NO_LEADER, PartitionState
 
 KEY = ApiKey.DESCRIBE_TOPIC_PARTITIONS
 

@@ -19,11 +19,11 @@ from strandline_broker.api.authorization import ALTER_CLUSTER
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.changes import change_partitions
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.model import NO_LEADER, PartitionSet, PartitionState
-from strandline_broker.cluster.view import TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster import transitions
+from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState
+from strandline_cluster.view import TopicView
 
 KEY = ApiKey.ELECT_LEADERS
 

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.fetch_sessions import FetchSession, FetchSessionCache, FetchTarget, TopicKey
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.held_requests import HeldRequests
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
@@ -53,6 +52,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import FileSlice
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.fetch import FetchRequest
+    from strandline_cluster.view import ClusterView
 
 _NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
 _ROW_START = 4

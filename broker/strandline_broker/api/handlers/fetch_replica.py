@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Container, Iterable
 
     from strandline_broker.api.fetch_sessions import FetchSession, FetchSessionCache, FetchTarget, TopicKey
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.copying import CopyLimit
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import FileSlice
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.fetch import FetchRequest
+    from strandline_cluster.view import ClusterView
 
     TargetKey = tuple[TopicKey, int]
 

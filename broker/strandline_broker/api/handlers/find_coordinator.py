@@ -17,12 +17,12 @@ from uuid import UUID
 from strandline_broker.api.authorization import CLUSTER_ACTION, DESCRIBE_GROUP, DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import BrokerAddress, leader_endpoints, transaction_version
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.security.acl import GROUPLESS_CONSUMER
 from strandline_broker.share.state import SharePartitionKey
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.acl import GROUPLESS_CONSUMER
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import NO_LEADER
 
 KEY = ApiKey.FIND_COORDINATOR
 

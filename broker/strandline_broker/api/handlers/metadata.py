@@ -42,17 +42,8 @@ from strandline_broker.api.topics import (
     reserve_partitions,
 )
 from strandline_broker.audit import Actor, Change
-from strandline_broker.cluster.cluster_settings import (
-    AUTO_CREATE_TOPICS,
-    PartitionCapacity,
-    setting_or_default,
-)
-from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, PartitionState
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.view import Changed, ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
-from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.metadata import (
     MetadataBroker,
@@ -65,6 +56,15 @@ from strandline_broker.wire.metadata import (
     encode_topic,
 )
 from strandline_broker.wire.primitives import NO_UUID, with_correlation_id
+from strandline_cluster.acl import ResourceType
+from strandline_cluster.cluster_settings import (
+    AUTO_CREATE_TOPICS,
+    PartitionCapacity,
+    setting_or_default,
+)
+from strandline_cluster.model import NO_LEADER, PARTITION_SET, PartitionState
+from strandline_cluster.store import StoreError
+from strandline_cluster.view import Changed, ClusterCache, TopicView
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection

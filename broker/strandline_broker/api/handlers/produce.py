@@ -43,7 +43,6 @@ from strandline_broker.log.validate import DeepValidationRequiredError, validate
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.security.quotas import Limit
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     HEADER_SIZE,
@@ -57,6 +56,7 @@ from strandline_broker.wire.produce import (
     encode_produce_response,
     new_result,
 )
+from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.client_quotas import ClientQuotas
     from strandline_broker.api.context import TransactionGate
     from strandline_broker.api.held_requests import HeldRequests, PartitionName
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
     from strandline_broker.net.connection import Connection
@@ -76,6 +75,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.produce import ProduceRequest
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

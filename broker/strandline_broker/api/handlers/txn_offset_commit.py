@@ -15,7 +15,6 @@ from strandline_broker.api import groups
 from strandline_broker.api.authorization import READ_GROUP, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.transactions import retry_while_concurrent
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import requests
@@ -23,6 +22,7 @@ from strandline_broker.group.requests import CommitRequest, PartitionCommit, Top
 from strandline_broker.log.producers import IS_OPEN, Verification
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 
 KEY = ApiKey.TXN_OFFSET_COMMIT
 

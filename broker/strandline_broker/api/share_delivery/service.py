@@ -9,23 +9,23 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.brokers import share_version
 from strandline_broker.api.share_delivery.sessions import ShareSessions
-from strandline_broker.cluster.model import CLUSTER_STATE
 from strandline_broker.delivery.cache import SharePartitions
 from strandline_broker.delivery.leader import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
+from strandline_cluster.model import CLUSTER_STATE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.api.context import BrokerApi
-    from strandline_broker.cluster.view import Change
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.wire.share import ShareRequest
+    from strandline_cluster.view import Change
 
 logger = logging.getLogger(__name__)
 

@@ -8,21 +8,21 @@ from collections.abc import Mapping
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.cluster.flush import describe, is_opted_out
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-from strandline_broker.cluster.lazy_partitions import in_steps
-from strandline_broker.cluster.mirroring import is_following
-from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
 from strandline_broker.tiering.points.cuts import LEADER_CHANGED
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
+from strandline_cluster.flush import describe, is_opted_out
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.lazy_partitions import in_steps
+from strandline_cluster.mirroring import is_following
+from strandline_cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
 from strandline_tiered.restore_point import OPTED_OUT, PartitionId, PointTopic
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
     from uuid import UUID
 
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.tiering.points.messages import Links
+    from strandline_cluster.view import ClusterView
     from strandline_tiered.keys import PointName
 
     # By topic id and slice index.

@@ -9,17 +9,17 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
-from strandline_broker.cluster.restore_points import points_of
-from strandline_broker.cluster.store import StoreError
+from strandline_cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
+from strandline_cluster.restore_points import points_of
+from strandline_cluster.store import StoreError
 from strandline_tiered.keys import PointName
 from strandline_tiered.point_pins import Pins
 
 if TYPE_CHECKING:
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -12,11 +12,11 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.tiering.offset_snapshots import Capture
 from strandline_broker.tiering.points.cuts import PartitionCuts
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
+from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_tiered.keys import OffsetsName, PointName
 from strandline_tiered.object_store import ObjectStoreError, put_verified
 from strandline_tiered.restore_point import PartitionId, encode_part
@@ -24,7 +24,6 @@ from strandline_tiered.restore_point import PartitionId, encode_part
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.machine import TxnPartition
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_broker.tiering.points.deletions import PinKeeper
+    from strandline_cluster.view import ClusterView
 
 HOLD_LIMIT_S = 1.0
 MARKERS_LIMIT_S = 0.5

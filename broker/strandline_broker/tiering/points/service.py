@@ -9,15 +9,15 @@ import struct
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import NO_LEADER
-from strandline_broker.cluster.restore_points import points_of
 from strandline_broker.net.connection import Pending
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Links, Request, Response, Step
 from strandline_broker.tiering.points.participant import Participant
 from strandline_broker.tiering.points.writer import PointWriter
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import NO_LEADER
+from strandline_cluster.restore_points import points_of
 from strandline_tiered.keys import PointName
 from strandline_tiered.object_store import ObjectStoreError
 
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.seams.clock import Clock
@@ -35,6 +33,8 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_broker.tiering.points.messages import Connect
     from strandline_broker.wire.apis import RequestHeader
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -10,11 +10,14 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.flush import MAX_PROBLEM_LENGTH, to_annotation
-from strandline_broker.cluster.formats import FORMAT_6
-from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
-from strandline_broker.cluster.model import (
+from strandline_broker.problems import Tier
+from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, CoverageError
+from strandline_broker.tiering.points.messages import AttemptError
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.flush import MAX_PROBLEM_LENGTH, to_annotation
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
+from strandline_cluster.model import (
     ANNOTATION_RESTORE_POINT,
     CLUSTER_STATE,
     LEASE,
@@ -22,17 +25,14 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     cluster_state_name,
 )
-from strandline_broker.cluster.patches import swap_annotation
-from strandline_broker.cluster.restore_points import (
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.restore_points import (
     MAX_UNCOVERED_TEXTS,
     PointState,
     lifetime_ms,
     points_of,
 )
-from strandline_broker.cluster.store import StoreError, retry_on_conflict
-from strandline_broker.problems import Tier
-from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, CoverageError
-from strandline_broker.tiering.points.messages import AttemptError
+from strandline_cluster.store import StoreError, retry_on_conflict
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import PointName
 from strandline_tiered.object_store import ObjectStoreError, Rejected, put_verified
@@ -52,12 +52,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from uuid import UUID
 
-    from strandline_broker.cluster.store import ClusterStore
-    from strandline_broker.cluster.view import Change, ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.points.messages import Links
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import Change, ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from strandline_broker.security import acl
 from strandline_cli.client import denials
 from strandline_cli.client.admin.python_client import PythonAdmin, error_of
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, result_of
+from strandline_cluster import acl
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_broker.cluster.mirroring import is_copier_group_of
 from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.python_client import PythonAdmin, error_of
 from strandline_cli.client.connection import TIMEOUT_S, Target, explain, result_of
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cluster.mirroring import is_copier_group_of
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -138,7 +138,7 @@ def describe_groups(
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
     """Return the error for a group that does not exist."""
-    from strandline_operator.validation.schema import did_you_mean
+    from strandline_cluster.validation.schema import did_you_mean
 
     return click.ClickException(
         f"there is no group {name}{did_you_mean(name, known)}; list them with: strandline groups"

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_broker.cluster.mirroring import MIRROR_SOURCE
 from strandline_cli.client.admin.python_client import PythonAdmin
 from strandline_cli.client.connection import (
     TIMEOUT_S,
@@ -25,6 +24,7 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cluster.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -61,7 +61,7 @@ def describe_transactions(admin: PythonAdmin, ids: Collection[str]) -> list[Tran
     except BrokerError as error:
         if error.name != "TRANSACTIONAL_ID_NOT_FOUND":
             raise
-        from strandline_operator.validation.schema import did_you_mean
+        from strandline_cluster.validation.schema import did_you_mean
 
         known = list_ids(admin)
         name = min(set(ids).difference(known) or ids)

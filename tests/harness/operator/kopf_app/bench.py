@@ -11,9 +11,9 @@ from typing import Any, cast
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import SETTINGS
 
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.cluster.model import CLUSTER, Object, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.model import CLUSTER, Object, new_object
+from strandline_cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.loop import Controller
 from strandline_operator.kopf_app.resources import ResourceLoop

@@ -10,9 +10,9 @@ from typing import Any
 
 import orjson
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection, NotServed
-from strandline_broker.cluster.model import API_VERSION, KINDS, Object
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.kubernetes_api import ApiRejection, NotServed
+from strandline_cluster.model import API_VERSION, KINDS, Object
+from strandline_cluster.store import Unavailable
 
 Body = dict[str, Any]
 

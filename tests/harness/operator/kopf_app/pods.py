@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 
 
 def pod(broker_id: int = 0, *, state: Any = None, last: Any = None, **status: Any) -> Object:

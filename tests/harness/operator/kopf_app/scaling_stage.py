@@ -22,10 +22,10 @@ from tests.simulation.seams import SimThreads
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster import transitions
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.leaving import names, retirement_round
-from strandline_broker.cluster.model import (
+from strandline_cluster import transitions
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
@@ -38,9 +38,9 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_broker.cluster.patches import patch_partitions
-from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.suspension import suspension_of
+from strandline_cluster.patches import patch_partitions
+from strandline_cluster.store import StoreError
+from strandline_cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove

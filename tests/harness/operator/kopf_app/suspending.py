@@ -5,7 +5,7 @@ import asyncio
 from tests.harness.operator.kopf_app.scaling_stage import STEP_S
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import CLUSTER
+from strandline_cluster.model import CLUSTER
 
 
 def conditions(stage, kind=CLUSTER, name="demo"):

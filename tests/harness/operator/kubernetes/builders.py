@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from strandline_broker.cluster.model import API_VERSION, CLUSTER, Cluster, Object
+from strandline_cluster.model import API_VERSION, CLUSTER, Cluster, Object
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
 
 UID = "5b1f6d5e-0000-4000-8000-000000000001"

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import children
 from strandline_operator.kubernetes.pod_security import PodPermissions

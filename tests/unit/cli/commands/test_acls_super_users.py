@@ -6,9 +6,9 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER
 from strandline_cli.client.connection import Target
 from strandline_cli.commands import acls
+from strandline_cluster.model import CLUSTER
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import yaml
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, User
 from strandline_cli.dev.folder_sync import FolderSync
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, User
 from strandline_operator.controller.user_plans import access_rules
 
 ROOT = Path(__file__).parents[4]

@@ -4,9 +4,9 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import LABEL_CREATED_BY, REBALANCE, new_object
 from strandline_cli.commands import scaling
 from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import LABEL_CREATED_BY, REBALANCE, new_object
 
 
 @pytest.fixture

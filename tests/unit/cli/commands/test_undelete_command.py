@@ -7,9 +7,9 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import TOPIC
 from strandline_cli.commands.undelete import deletion_warnings
 from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import TOPIC
 
 SPEC = {"partitions": 4, "replicas": 3, "config": {"cleanup.policy": "compact"}}
 

@@ -7,9 +7,9 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, TOPIC, PartitionSet, new_object
-from strandline_broker.cluster.sqlite_store import Engine
 from strandline_cli.commands import stalled_topics
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, PartitionSet, new_object
+from strandline_cluster.sqlite_store import Engine
 
 
 @pytest.fixture

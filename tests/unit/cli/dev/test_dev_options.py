@@ -14,16 +14,6 @@ import pytest
 from docs.generators.markdown import code
 from docs.generators.settings import broker_page, tiering_page
 
-from strandline_broker.cluster.model import (
-    CLUSTER,
-    CLUSTER_STATE,
-    LEASE,
-    BrokerLease,
-    ClusterState,
-    Leaving,
-    new_object,
-)
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.config.broker import BrokerConfig, load
 from strandline_cli.commands.dev import is_loopback, warn_if_exposed
 from strandline_cli.dev.processes import (
@@ -35,6 +25,16 @@ from strandline_cli.dev.processes import (
     read_stored,
 )
 from strandline_cli.store.layout import DataDir, LayoutError, choose_ports
+from strandline_cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    LEASE,
+    BrokerLease,
+    ClusterState,
+    Leaving,
+    new_object,
+)
+from strandline_cluster.sqlite_store import SqliteStore
 
 
 def stored(tmp_path: Path, wanted: int | None, *, replicas: int, leases: int, removing: int) -> int:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from strandline_broker.cluster.model import CLUSTER, REBALANCE, TOPIC, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Unavailable
 from strandline_cli.dev.folder_sync import FolderSync
+from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, new_object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Unavailable
 
 HEAD = "apiVersion: strandline.io/v1alpha1\n"
 TOPIC_TEXT = HEAD + "kind: Topic\nmetadata: {name: %s}\nspec: {clusterRef: {name: prod}, partitions: %d}\n"

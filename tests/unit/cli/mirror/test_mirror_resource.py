@@ -10,9 +10,6 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.mirror_reports import FULL_STATUS, NOW_MS
 
-from strandline_broker.cluster.model import MIRROR, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Unavailable
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
 from strandline_cli.mirror.report import render
@@ -26,7 +23,10 @@ from strandline_cli.mirror.status import (
     TopicState,
     TopicStatus,
 )
-from strandline_operator.validation.schema import definitions, schema_problems, unknown_fields
+from strandline_cluster.model import MIRROR, new_object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Unavailable
+from strandline_cluster.validation.schema import definitions, schema_problems, unknown_fields
 
 SPEC = MirrorSpec((Selector("shop.", is_prefix=True),))
 

@@ -11,8 +11,10 @@ from tests.harness.in_process import run, until
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
 from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster import store as cluster_store
-from strandline_broker.cluster.model import (
+from strandline_cli.restore.runner import run_restore
+from strandline_cli.store import summary
+from strandline_cluster import store as cluster_store
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -20,9 +22,7 @@ from strandline_broker.cluster.model import (
     TOPIC,
     new_object,
 )
-from strandline_broker.cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
-from strandline_cli.restore.runner import run_restore
-from strandline_cli.store import summary
+from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
 from strandline_operator.controller.elections import _list_numbers
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record

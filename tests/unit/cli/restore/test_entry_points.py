@@ -10,7 +10,8 @@ from tests.harness.commands import strandline
 from tests.harness.operator.restorable_bucket import stored_objects
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
 
-from strandline_broker.cluster.model import (
+from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
     CLUSTER_STATE,
@@ -19,15 +20,14 @@ from strandline_broker.cluster.model import (
     ClusterState,
     new_object,
 )
-from strandline_broker.cluster.restore_status import (
+from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     ANNOTATION_RESTORED_AT,
     RestorePhase,
     RestoreStatus,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
-from strandline_cli.restore.runner import Platform, run_restore
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
 from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD
 from strandline_tiered.cluster_record import BlockedFlush, ClusterRecord, Contents, Flush, encode_record
 from strandline_tiered.directory_store import DirectoryStore

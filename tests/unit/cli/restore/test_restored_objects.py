@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 from tests.harness.tiered.bucket_support import NEW, OFFSETS, OLD, ORDERS
 
-from strandline_broker.cluster.model import ANNOTATION_RESTORED_FROM, NO_LEADER, PartitionSet, Topic
 from strandline_cli.restore.objects import make_objects, tiers
-from strandline_operator.validation.schema import ManifestError, definitions, schema_problems, unknown_fields
+from strandline_cluster.model import ANNOTATION_RESTORED_FROM, NO_LEADER, PartitionSet, Topic
+from strandline_cluster.validation.schema import ManifestError, definitions, schema_problems, unknown_fields
 from strandline_tiered.keys import ManifestName, OffsetsName, TopicKeys, TopicManifestName
 from strandline_tiered.manifest import empty_manifest
 from strandline_tiered.offsets_snapshot import OffsetsSnapshot

@@ -20,8 +20,10 @@ from tests.harness.tiered.bucket_support import (
     put_partition,
 )
 
-from strandline_broker.cluster.internal_topics import SHARE_GROUP_STATE, partition_for
-from strandline_broker.cluster.model import (
+from strandline_cli.main import main
+from strandline_cli.store.layout import CLUSTER_NAME, DataDir
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
+from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
     TOPIC,
@@ -31,9 +33,7 @@ from strandline_broker.cluster.model import (
     Topic,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_cli.main import main
-from strandline_cli.store.layout import CLUSTER_NAME, DataDir
+from strandline_cluster.sqlite_store import SqliteStore
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.inspection import read_manifest, read_offsets
 from strandline_tiered.keys import ManifestName, OffsetsName, TopicKeys

@@ -11,11 +11,11 @@ import pytest
 from rich.console import Console
 from tests.harness.cluster.support import offline, partition, partition_set, refs
 
-from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, PartitionState
-from strandline_broker.cluster.transitions import request_reassignment, start_reassignment
 from strandline_cli.dev import session as dev_session
 from strandline_cli.output import format_table
 from strandline_cli.store import summary
+from strandline_cluster.model import BrokerLease, BrokerPhase, Endpoint, PartitionState
+from strandline_cluster.transitions import request_reassignment, start_reassignment
 
 TWO = {"min.insync.replicas": "2"}
 

@@ -10,7 +10,7 @@ from tests.harness.operator.kopf_app.bench import PODS, ROOT, SERVICES, bench
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_operator.controller.conditions import conditions
 from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
 from strandline_operator.kubernetes.exposure import LABEL_AWAITING_RESTART

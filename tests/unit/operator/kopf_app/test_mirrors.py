@@ -10,16 +10,16 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, named
 
-from strandline_broker.cluster.kubernetes_api import Denied
-from strandline_broker.cluster.model import API_VERSION, CLUSTER, LABEL_CLUSTER, MIRROR, Resource, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_cluster.kubernetes_api import Denied
+from strandline_cluster.model import API_VERSION, CLUSTER, LABEL_CLUSTER, MIRROR, Resource, new_object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.work_queue import Key
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.mirror_pod import mirror_children
-from strandline_operator.validation.quantity import format_time
 
 SPEC = {"clusterRef": {"name": "demo"}, "source": {"secretName": "old"}, "topics": [{"prefix": "shop."}]}
 CORE = "/api/v1/namespaces/shop"

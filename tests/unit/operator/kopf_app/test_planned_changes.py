@@ -11,12 +11,12 @@ from tests.harness.operator.kopf_app.bench import PODS, ROOT, bench
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
+from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller import loop
 from strandline_operator.kopf_app import rolling
 from strandline_operator.kopf_app.resources import removals
 from strandline_operator.kubernetes.pods import is_idle, never_ran
-from strandline_operator.validation.quantity import parse_time_ms
 
 CRASHING = {"name": "extra", "ready": False, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
 UNBOUND = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "unbound claims"}

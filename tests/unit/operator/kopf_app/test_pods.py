@@ -8,8 +8,8 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 
-from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.cluster.model import BrokerLease, Endpoint, Object
+from strandline_cluster.kubernetes_api import KubernetesApi
+from strandline_cluster.model import BrokerLease, Endpoint, Object
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.pods import (
     PodWatcher,

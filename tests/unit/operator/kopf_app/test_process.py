@@ -11,11 +11,11 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
-from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import Denied, KubernetesApi
-from strandline_broker.cluster.model import API_VERSION, TOPIC, USER, Object, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.user_credentials import SALT_SECRET
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.kubernetes_api import Denied, KubernetesApi
+from strandline_cluster.model import API_VERSION, TOPIC, USER, Object, new_object
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.user_credentials import SALT_SECRET
 from strandline_operator.controller.actions import Notice
 from strandline_operator.kopf_app import deletion
 from strandline_operator.kopf_app.application import run_with_restarts

@@ -12,8 +12,8 @@ from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS
 
-from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied, KubernetesApi
-from strandline_broker.cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
+from strandline_cluster.kubernetes_api import ApiRejection, Denied, KubernetesApi
+from strandline_cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
 from strandline_operator.controller import loop
 from strandline_operator.kopf_app import resources
 from strandline_operator.kopf_app.rolling import RollingUpdate, Turns

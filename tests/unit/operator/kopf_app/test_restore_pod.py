@@ -6,17 +6,17 @@ import pytest
 from tests.harness.operator.kopf_app.bench import ROOT, bench
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
-from strandline_broker.cluster.patches import annotate_state
-from strandline_broker.cluster.restore_status import (
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.patches import annotate_state
+from strandline_cluster.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
     ANNOTATION_RESTORE,
     BootstrapSpec,
     RestorePhase,
     RestoreStatus,
 )
+from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes.restore_pod import restore_children
-from strandline_operator.validation.quantity import parse_quantity
 from strandline_tiered.spool import SPOOL_BYTES
 
 STORAGE = "ephemeral-storage"

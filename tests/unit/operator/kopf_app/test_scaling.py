@@ -16,7 +16,7 @@ from tests.harness.operator.kopf_app.scaling_stage import (
 )
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     CLUSTER,
     ClusterState,
     Leaving,

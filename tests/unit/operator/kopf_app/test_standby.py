@@ -16,7 +16,7 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     KINDS,
@@ -28,8 +28,8 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import Unavailable
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Unavailable
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.objects import Outcome
 from strandline_operator.kopf_app import application, standby

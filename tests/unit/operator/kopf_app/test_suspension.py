@@ -12,9 +12,9 @@ from tests.harness.trio import patch_spec
 from tests.harness.virtual_run import run_with_processes
 from tests.simulation.loop import VirtualLoop
 
-from strandline_broker.cluster.flush import to_annotation
-from strandline_broker.cluster.model import CLUSTER, TOPIC, BrokerLease, ClusterState, new_object
-from strandline_broker.cluster.suspension import Suspension, suspension_of
+from strandline_cluster.flush import to_annotation
+from strandline_cluster.model import CLUSTER, TOPIC, BrokerLease, ClusterState, new_object
+from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller import suspension
 from strandline_operator.controller.loop import PLACEMENT_WAIT_S
 from strandline_operator.controller.world import World

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,

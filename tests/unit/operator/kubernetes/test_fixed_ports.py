@@ -8,10 +8,10 @@ import pytest
 import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
+from strandline_cluster.validation.manifests import load_text
 from strandline_operator.kubernetes.addresses import placement
 from strandline_operator.kubernetes.objects import broker_settings, pod_template
 from strandline_operator.kubernetes.services import services
-from strandline_operator.validation.manifests import load_text
 
 HOST = {"name": "HOST", "port": 9094, "type": "NodePort", "advertisedHost": "127.0.0.1", "nodePort": 30000}
 PLAIN = {"name": "PLAIN", "port": 9092}

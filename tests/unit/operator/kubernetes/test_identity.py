@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec, named
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.objects import children
 
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from tests.harness.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, named
 from tests.harness.operator.kubernetes.golden_cases import CASES
 
-from strandline_broker.cluster.model import Object
 from strandline_cli.commands.operate import on_all_addresses
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.blueprint import OperatorSettings, client_listeners, internal_ports
 from strandline_operator.kubernetes.objects import children, token_secret
 

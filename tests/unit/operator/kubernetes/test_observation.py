@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, cluster_of, named
 
-from strandline_broker.cluster.model import Cluster, ClusterState, Leaving, Object
+from strandline_cluster.model import Cluster, ClusterState, Leaving, Object
 from strandline_operator.controller.scaling import broker_count, may_remove
 from strandline_operator.kubernetes.addresses import disallowed_rack_key
 from strandline_operator.kubernetes.blueprint import (

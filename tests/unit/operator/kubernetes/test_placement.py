@@ -5,8 +5,8 @@ from typing import Any
 
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import Object
 from strandline_broker.server.endpoints import parse_placement
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.addresses import disallowed_rack_key, needs_node, node_address, placement
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import pod_template

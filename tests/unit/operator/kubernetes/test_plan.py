@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.harness.operator.kubernetes.builders import UID, blueprint_of_spec
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kubernetes.objects import children
 from strandline_operator.kubernetes.plan import (
     Apply,

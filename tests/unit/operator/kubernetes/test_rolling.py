@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import (
+from strandline_cluster.model import (
     BrokerIdentity,
     Object,
     PartitionSet,

@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.cluster.model import Object
+from strandline_cluster.model import Object
 from strandline_operator.kopf_app.volumes import growth, names_of
 
 CLASSES: dict[str, Object | None] = {

@@ -1,0 +1,96 @@
+"""Groups of brokers, which limit how many brokers of a large cluster share a slice (design section 4.2). Pure.
+
+A broker's failure costs one write for every slice that lists it, and every broker receives that write. A slice is
+therefore placed within one group of `GROUP_SIZE` brokers, which also limits the peers that a broker replicates with.
+
+The brokers form a ring in which racks alternate, and the nodes of each rack alternate. A group is any run of consecutive
+brokers in the ring. Groups overlap, so load evens out for any number of brokers and racks, and a broker that joins or
+leaves changes only the groups near it. Nothing is stored, and no rule depends on a slice staying in its group.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import lru_cache
+from itertools import accumulate
+from typing import Final
+
+from strandline_cluster.model import SLICE_SIZE, BrokerIdentity
+
+GROUP_SIZE: Final = 12
+"""Divisible by the usual numbers of racks: 2, 3, 4 and 6."""
+
+
+def uses_groups(broker_count: int) -> bool:
+    """Return whether a cluster is large enough for groups."""
+    return broker_count >= 2 * GROUP_SIZE
+
+
+def choose_group(
+    brokers: Sequence[BrokerIdentity], replicas: Mapping[int, int], near: Collection[int] = ()
+) -> list[int]:
+    """Return the group that has the most brokers of `near`, and among those the one with the fewest `replicas`."""
+    ring = _ring(tuple(brokers))
+    unrolled = [*ring, *ring[: GROUP_SIZE - 1]]
+    overlaps = _group_sums(broker_id in near for broker_id in unrolled)
+    loads = _group_sums(replicas.get(broker_id, 0) for broker_id in unrolled)
+    start = min(range(len(ring)), key=lambda position: (-overlaps[position], loads[position]))
+    return sorted(unrolled[start : start + GROUP_SIZE])
+
+
+class SliceShares:
+    """Counts each broker's replicas of each slice while a plan moves them.
+
+    A *share* is what each member of a group has of a slice. A plan that fills one broker's share before it uses another
+    broker replaces a member of the group, instead of spreading the slice over the cluster.
+    """
+
+    def __init__(self) -> None:
+        self._replicas: dict[tuple[str, int], Counter[int]] = defaultdict(Counter)
+        self._totals: Counter[tuple[str, int]] = Counter()
+
+    def count(self, topic: str, partition: int, replicas: Collection[int], sign: int) -> None:
+        """Add (1) or subtract (-1) the replicas of a partition."""
+        key = topic, partition // SLICE_SIZE
+        self._totals[key] += sign * len(replicas)
+        for broker_id in replicas:
+            self._replicas[key][broker_id] += sign
+
+    def is_short(self, topic: str, partition: int, broker_id: int) -> bool:
+        """Return whether a broker has replicas of the partition's slice, but less than a share."""
+        key = topic, partition // SLICE_SIZE
+        return 0 < self._replicas[key][broker_id] * GROUP_SIZE < self._totals[key]
+
+    def rank(self, topic: str, partition: int, brokers: Sequence[int], *, strict: bool) -> list[int]:
+        """Return the brokers that are short of a share, then those outside the slice, then, unless `strict`, the rest."""
+        held = self._replicas[topic, partition // SLICE_SIZE]
+        short = [broker_id for broker_id in brokers if self.is_short(topic, partition, broker_id)]
+        others = [
+            broker_id for broker_id in brokers if broker_id not in short and not (strict and held[broker_id])
+        ]
+        return short + sorted(others, key=lambda broker_id: held[broker_id] > 0)
+
+
+def _group_sums(values: Iterable[int]) -> list[int]:
+    """Return the sum of each run of `GROUP_SIZE` values, by its first position."""
+    totals = list(accumulate(values, initial=0))
+    return [end - start for start, end in zip(totals, totals[GROUP_SIZE:], strict=False)]
+
+
+@lru_cache(maxsize=8)
+def _ring(brokers: tuple[BrokerIdentity, ...]) -> tuple[int, ...]:
+    racks: dict[str | None, dict[str | int, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for broker in sorted(brokers, key=lambda broker: broker.broker_id):
+        racks[broker.rack][broker.node or broker.broker_id].append(broker.broker_id)
+    return tuple(_interleave([_interleave(list(nodes.values())) for nodes in racks.values()]))
+
+
+def _interleave(lists: Sequence[Sequence[int]]) -> list[int]:
+    """Merge lists so that the members of each are evenly spaced in the result."""
+    positions = (
+        ((index + (number + 0.5) / len(lists)) / len(members), member)
+        for number, members in enumerate(lists)
+        for index, member in enumerate(members)
+    )
+    return [member for _, member in sorted(positions)]

@@ -1,0 +1,294 @@
+"""The contract of a flush, which uploads everything that was committed before its request (design 7.6). Pure.
+
+    annotation on the Cluster --any broker--> UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
+
+`FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker reports its progress in
+its Lease. A `FlushReport` has a constant size, because it identifies the broker's partitions by a digest.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cached_property, lru_cache
+from typing import Any, Final, NamedTuple, TypeVar
+
+import orjson
+
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
+from strandline_cluster.model import (
+    BUCKET_READY,
+    GROUP,
+    MALFORMED,
+    NO_LEADER,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    PartitionSet,
+    format_partitions,
+)
+
+ANNOTATION_REQUEST: Final = f"{GROUP}/flush"
+"""On the Cluster. Every new value requests a flush."""
+ANNOTATION_DELETION_MARKED: Final = f"{GROUP}/deletion-marked"
+"""On ClusterState: the UID of the Cluster whose deletion is marked in the bucket."""
+MAX_OPTED_OUT: Final = 50
+MAX_PROBLEMS: Final = 20
+MAX_PROBLEM_LENGTH: Final = 400
+_MAX_REQUEST_LENGTH: Final = 128
+
+
+class FlushPhase(StrEnum):
+    """The phase of a flush."""
+
+    UPLOADING = "Uploading"
+    VERIFYING = "Verifying"
+    RECORDING = "Recording"
+    COMPLETE = "Complete"
+
+
+class FlushState(NamedTuple):
+    """The newest flush. `id` is random, so no report of an earlier flush applies to it. Times are informational.
+
+    `contents` is the digest of the uploaded data. `quiescent` means that nothing was written during the flush, and
+    `written_after` that a broker has seen a write since. `opted_out_count` topics are not uploaded, and `opted_out`
+    names up to `MAX_OPTED_OUT` of them.
+    """
+
+    id: str = ""
+    request: str = ""
+    phase: str = ""
+    requested_at_ms: int = 0
+    completed_at_ms: int = 0
+    contents: str = ""
+    quiescent: bool = False
+    written_after: bool = False
+    opted_out: tuple[str, ...] = ()
+    opted_out_count: int = 0
+
+
+class FlushReport(NamedTuple):
+    """A broker's progress in one phase of a flush.
+
+    Once no partition is `pending`, `covered` is the `coverage` of the broker's partitions and `contents` is the digest of
+    their data. `changed` means that a partition was written after it was flushed. `problems` lists the reasons why pending
+    partitions make no progress.
+    """
+
+    id: str = ""
+    phase: str = ""
+    pending: int = 0
+    covered: str = ""
+    contents: str = ""
+    changed: bool = False
+    problems: tuple[str, ...] = ()
+
+    def belongs_to(self, flush: FlushState) -> bool:
+        """Whether this report belongs to the flush's current phase."""
+        return (self.id, self.phase) == (flush.id, flush.phase)
+
+
+_Annotation = TypeVar("_Annotation", bound=NamedTuple)
+
+
+def to_annotation(value: NamedTuple) -> str:
+    """Return the JSON object of the fields that are set."""
+    return orjson.dumps(
+        {_camel_case(name): field for name, field in value._asdict().items() if field}
+    ).decode()
+
+
+def parse_annotation(empty: _Annotation, text: str, *, malformed: _Annotation | None = None) -> _Annotation:
+    """Parse the result of `to_annotation`. By default a malformed one counts as empty, which only delays a flush."""
+    try:
+        document = orjson.loads(text)
+        fields: dict[str, Any] = {
+            name: type(default)(document.get(_camel_case(name), default))
+            for name, default in empty._asdict().items()
+        }
+    except MALFORMED:
+        return empty if malformed is None else malformed
+    return empty._replace(**fields)
+
+
+def _camel_case(name: str) -> str:
+    first, *others = name.split("_")
+    return first + "".join(map(str.capitalize, others))
+
+
+@lru_cache(maxsize=16)
+def _parse_state(text: str) -> FlushState:
+    return parse_annotation(FlushState(), text)
+
+
+def flush_of(state: ClusterState | None) -> FlushState:
+    """Return the newest flush. Its `id` is empty if there has been none."""
+    return _parse_state(state.flush if state is not None else "")
+
+
+def report_of(lease: BrokerLease | None) -> FlushReport:
+    """Return a broker's last report."""
+    return parse_annotation(FlushReport(), lease.flush if lease is not None else "")
+
+
+def request_of(cluster: Cluster | None) -> str:
+    """Return the Cluster's flush request, or an empty string. A long value is replaced by its hash."""
+    value = cluster.meta.annotations.get(ANNOTATION_REQUEST, "") if cluster is not None else ""
+    return value if len(value) <= _MAX_REQUEST_LENGTH else hashlib.sha256(value.encode()).hexdigest()
+
+
+def is_being_purged(cluster: Cluster | None) -> bool:
+    """Whether the Cluster was deleted with `deletionPolicy: Delete`."""
+    return (
+        cluster is not None
+        and cluster.meta.deletion_timestamp is not None
+        and cluster.deletion_policy == "Delete"
+    )
+
+
+# -- scope -------------------------------------------------------------------------------------------------------------
+
+
+class Duty(NamedTuple):
+    """A partition that its leader must flush, and the slice that holds it."""
+
+    part: PartitionSet
+    partition: int
+    leader_epoch: int
+
+
+SliceDuties = Mapping[int, Mapping[int, int]]
+"""The duties in one slice: by leader, the leader epoch of each partition."""
+
+
+@dataclass(frozen=True)
+class Duties:
+    """The duties of one leader: the slices in which it has any, in the order of their names.
+
+    An object for each partition would make the garbage collector pause a large cluster's broker.
+    """
+
+    leader: int = NO_LEADER
+    slices: Sequence[tuple[PartitionSet, SliceDuties]] = ()
+
+    def __iter__(self) -> Iterator[Duty]:
+        return (Duty(part, *entry) for part, found in self.slices for entry in found[self.leader].items())
+
+    def __len__(self) -> int:
+        return sum(len(found[self.leader]) for _, found in self.slices)
+
+    @cached_property
+    def coverage(self) -> str:
+        """A digest that identifies the partitions and their leader epochs."""
+        names = (f"{duty.part.name}/{duty.partition}/{duty.leader_epoch}" for duty in self)
+        return hashlib.blake2b(" ".join(names).encode(), digest_size=12).hexdigest()
+
+
+def is_opted_out(config: Mapping[str, str]) -> bool:
+    """Whether a topic's configuration keeps its new records out of the bucket."""
+    return (
+        config.get("remote.storage.enable", "true").lower() != "true"
+        or config.get("remote.log.copy.disable", "false").lower() == "true"
+    )
+
+
+def uploads_records(part: PartitionSet) -> bool:
+    """Whether a flush uploads the records of this slice."""
+    return part.topic_name not in INTERNAL_TOPICS and not is_opted_out(part.config)
+
+
+def opted_out_topics(sets: Iterable[PartitionSet]) -> list[str]:
+    """Return the sorted names of the topics whose records a flush does not upload."""
+    names = {part.topic_name for part in sets if not part.deleting and is_opted_out(part.config)}
+    return sorted(names - INTERNAL_TOPICS)
+
+
+def duties(sets: Iterable[PartitionSet]) -> dict[int, Duties]:
+    """Return the partitions of a flush by leader. Offline partitions are listed under `NO_LEADER`."""
+    return join_duties((part, slice_duties(part)) for part in sets)
+
+
+def slice_duties(part: PartitionSet) -> SliceDuties:
+    """Return the duties in one slice.
+
+    Partition 0 of every topic is included, because its leader writes the topic manifest. A hidden partition without a
+    leader is omitted, so that a deleted topic cannot fail a flush by being offline.
+    """
+    found: dict[int, dict[int, int]] = {}
+    has_data = uploads_records(part) or part.topic_name in SNAPSHOT_TOPICS
+    for index, state in enumerate(part.partitions, part.first_partition):
+        if (has_data or index == 0) and not (part.deleting and state.leader == NO_LEADER):
+            found.setdefault(state.leader, {})[index] = state.leader_epoch
+    return found
+
+
+def join_duties(slices: Iterable[tuple[PartitionSet, SliceDuties]]) -> dict[int, Duties]:
+    """Return the duties of several slices by leader."""
+    found: dict[int, list[tuple[PartitionSet, SliceDuties]]] = {}
+    for entry in sorted(slices, key=lambda entry: entry[0].name):
+        for leader in entry[1]:
+            found.setdefault(leader, []).append(entry)
+    return {leader: Duties(leader, own) for leader, own in found.items()}
+
+
+def finished_reports(
+    flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, Duties]
+) -> list[FlushReport] | None:
+    """Return the leaders' reports if together they cover every partition in the current phase, and otherwise None."""
+    reports = []
+    for broker_id, own in assigned.items():
+        report = report_of(leases.get(broker_id))
+        if not report.belongs_to(flush) or report.covered != own.coverage:
+            return None
+        reports.append(report)
+    return reports or None
+
+
+# -- problems ----------------------------------------------------------------------------------------------------------
+
+
+def describe(reason: str, partitions: Iterable[tuple[str, int]]) -> str:
+    """Return a problem of limited length that names its partitions."""
+    names = list(partitions)
+    text = f"{reason}: {format_partitions(names)}"
+    if len(text) <= MAX_PROBLEM_LENGTH:
+        return text
+    suffix = f"... ({len(names)} partitions)"
+    return text[: MAX_PROBLEM_LENGTH - len(suffix)] + suffix
+
+
+def problems(
+    flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, Duties]
+) -> list[str]:
+    """Return the problems that block an unfinished flush. Uploads that are making progress are not problems."""
+    found = [] if assigned else ["the cluster has no partitions yet, because its brokers have not started"]
+    if NO_LEADER in assigned:
+        found.append(describe("offline", _names(assigned[NO_LEADER])))
+    for broker_id in sorted((leases.keys() | assigned.keys()) - {NO_LEADER}):
+        lease, own = leases.get(broker_id), assigned.get(broker_id, Duties())
+        report = report_of(lease)
+        if not report.belongs_to(flush):
+            report = FlushReport()
+        if lease is not None and lease.format_version < FORMAT_5:
+            reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"
+            found.append(describe(reason, _names(own)) if own else reason)
+        elif not own or report.covered == own.coverage:
+            continue
+        elif lease is None or not lease.held:
+            found.append(describe(f"their leader, broker {broker_id}, is not running", _names(own)))
+        elif not lease.storage.bucket and not report.id:
+            found.append(f"broker {broker_id} has no bucket, or has not reached it yet")
+        elif lease.storage.bucket not in ("", BUCKET_READY):
+            cause = lease.storage.message or lease.storage.bucket
+            found.append(f"broker {broker_id} cannot use the bucket: {cause}")
+        found += report.problems
+    if len(found) > MAX_PROBLEMS:
+        found[MAX_PROBLEMS - 1 :] = [f"and {len(found) - MAX_PROBLEMS + 1} more problems"]
+    return found
+
+
+def _names(assigned: Iterable[Duty]) -> Iterable[tuple[str, int]]:
+    return ((duty.part.topic_name, duty.partition) for duty in assigned)

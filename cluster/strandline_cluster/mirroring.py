@@ -1,0 +1,75 @@
+"""The two topic settings of a mirrored topic (design section 6.8).
+
+    ordinary        following ──`mirror.promoted=true`──▶ promoted
+
+A topic that is created with `mirror.source` is *following*: it is readable, but only AppendMirrored writes to it. A
+*promoted* topic accepts producers. No other transition exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from strandline_cluster.formats import FORMAT_6
+
+MIRROR_SOURCE: Final = "mirror.source"
+MIRROR_PROMOTED: Final = "mirror.promoted"
+MIRROR_SETTINGS: Final[tuple[str, ...]] = (MIRROR_SOURCE, MIRROR_PROMOTED)
+SOURCE_PATTERN: Final = "[A-Za-z0-9_.:=+-]{1,128}/[A-Za-z0-9_-]{22}"
+"""A `mirror.source`: the source's cluster id, a slash, and the source's topic id as Kafka's tools print it."""
+CUT_OVER_GROUP: Final = "cut-over"
+"""Has the offsets at which topics were promoted. A copy back to the source starts there."""
+PROMOTIONS_GROUP: Final = "cut-over.state"
+"""Has requests for promotions, and the last checkpoint of each promoted partition."""
+ACLS_OF_USERS: Final = "strandline.io/users"
+ACLS_OF_CLIENTS: Final = "strandline.io/clients"
+"""Principal filters of DescribeAcls that select ACLs by their source. Unlike every principal, they have no colon."""
+_CHECKPOINT_SUFFIX: Final = ".mirror"
+
+
+def checkpoint_group(topic: str) -> str:
+    """Return the group that has a topic's checkpoints."""
+    return topic + _CHECKPOINT_SUFFIX
+
+
+def is_copier_group(group: str) -> bool:
+    """Return whether a group may belong to a copier. A source that was itself mirrored has such groups."""
+    return group.endswith(_CHECKPOINT_SUFFIX) or group in (CUT_OVER_GROUP, PROMOTIONS_GROUP)
+
+
+def is_copier_group_of(group: str, topic: str) -> bool:
+    """Return whether a group's offsets in a topic are a copier's, provided that the topic has `mirror.source`."""
+    return group in (CUT_OVER_GROUP, PROMOTIONS_GROUP, checkpoint_group(topic))
+
+
+def mirror_source(cluster_id: str, topic_id: str) -> str:
+    """Return the `mirror.source` of a topic's copies. `topic_id` is URL-safe base64 without padding."""
+    return f"{cluster_id}/{topic_id}"
+
+
+def is_following(config: Mapping[str, str]) -> bool:
+    """Return whether a topic with this validated config is a mirror's target and not promoted."""
+    return bool(config.get(MIRROR_SOURCE)) and config.get(MIRROR_PROMOTED) != "true"
+
+
+def mirror_settings(config: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a validated config that make a topic following or promoted."""
+    return {name: config[name] for name in MIRROR_SETTINGS if config.get(name, "") not in ("", "false")}
+
+
+def mirror_rejection(wanted: Mapping[str, str], stored: Mapping[str, str] | None, format_version: int) -> str:
+    """Return why a topic cannot get the validated config `wanted`, or an empty string.
+
+    `stored` is the topic's current config, or None if the topic is new. An omitted setting keeps its stored value.
+    """
+    new, old = mirror_settings(wanted), mirror_settings(stored or {})
+    source = old.get(MIRROR_SOURCE)
+    if stored is not None and new.get(MIRROR_SOURCE, source) != source:
+        current = f"this topic has {source}" if source else "this topic has none"
+        return f"{MIRROR_SOURCE} can be set only when a topic is created, and {current}; use a new topic"
+    if MIRROR_PROMOTED in new and MIRROR_SOURCE not in new | old:
+        return f"{MIRROR_PROMOTED} applies only to a topic that was created with {MIRROR_SOURCE}; remove it"
+    if stored is None and new and format_version < FORMAT_6:
+        return f"{MIRROR_SOURCE} needs format version {FORMAT_6}; finish the upgrade of all brokers first"
+    return ""

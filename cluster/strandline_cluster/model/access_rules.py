@@ -1,0 +1,109 @@
+"""The ACLs and quotas from one source. Brokers enforce the union of all such objects."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+from typing import Any, Final
+
+from strandline_cluster.acl import AclRule, read_fail_closed
+from strandline_cluster.model.names import access_rules_name
+from strandline_cluster.model.objects import ACCESS_RULES, LABEL_CLUSTER, MALFORMED, Object, new_object
+from strandline_cluster.quotas import Quota
+
+MAX_RULES: Final = 500
+"""Rules per AccessRules object. With the longest names, this is about half of etcd's size limit."""
+
+
+@dataclass(frozen=True, slots=True)
+class AccessRules:
+    """The ACLs and quotas from one source. Only that source writes and deletes the object.
+
+    `managed_by` identifies the source. It is `User/<name>` for a User object, or `CREATED_BY_KAFKA_ADMIN` for ACLs from the
+    Kafka admin API, which brokers write in as many parts as needed. A rule may appear in several objects, and applies until
+    it is removed from the last one.
+
+    A new source creates its own object, such as `AccessRules(cluster, "User/orders", rules).to_object()`. It replaces
+    `/spec/rules` to make a change, and deletes the object when it is deleted itself. It should first pass each rule through
+    `acl.check_rule`, which rejects rules that can never match. Brokers enforce a change as soon as they see it.
+
+    Up to `MAX_QUOTAS` quotas from the Kafka admin API are kept in a separate object, managed by `CLIENT_QUOTAS_MANAGER`.
+    """
+
+    cluster: str
+    managed_by: str
+    rules: tuple[AclRule, ...]
+    part: int = 0
+    quotas: tuple[Quota, ...] = ()
+    uid: str = ""
+    resource_version: str = ""
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return access_rules_name(self.cluster, self.managed_by, self.part)
+
+    @classmethod
+    def from_object(cls, obj: Object) -> AccessRules:
+        """Read a stored object. Raises `MALFORMED`."""
+        metadata, spec = obj["metadata"], obj["spec"]
+        return cls(
+            cluster=metadata["labels"][LABEL_CLUSTER],
+            managed_by=spec["managedBy"],
+            rules=tuple(AclRule.from_object(rule) for rule in spec.get("rules") or ()),
+            part=spec.get("part", 0),
+            quotas=tuple(Quota.from_object(quota) for quota in spec.get("quotas") or ()),
+            uid=metadata.get("uid", ""),
+            resource_version=metadata.get("resourceVersion", ""),
+        )
+
+    @classmethod
+    def fail_closed(cls, obj: Object) -> AccessRules:
+        """Read a stored object for enforcement. Ignoring a malformed one would drop its Deny rules.
+
+        Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas are skipped.
+        """
+        metadata = obj["metadata"]
+        spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [None]}
+        rules, given_quotas = spec.get("rules") or [], spec.get("quotas")
+        quotas = []
+        for quota in given_quotas if isinstance(given_quotas, list) else ():
+            with contextlib.suppress(*MALFORMED):
+                quotas.append(Quota.from_object(quota))
+        return cls(
+            cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER) or metadata["name"].partition(".")[0],
+            managed_by=str(spec.get("managedBy", "")),
+            rules=tuple(
+                rule
+                for stored in (rules if isinstance(rules, list) else [None])
+                for rule in read_fail_closed(stored)
+            ),
+            part=spec.get("part", 0),
+            quotas=tuple(quotas),
+            uid=metadata.get("uid", ""),
+            resource_version=metadata.get("resourceVersion", ""),
+        )
+
+    def spec_object(self) -> dict[str, Any]:
+        """Return the JSON shape of `spec`. Raises ValueError for more than `MAX_RULES`."""
+        if len(self.rules) > MAX_RULES:
+            raise ValueError(
+                f"{self.managed_by} has {len(self.rules)} access rules; at most {MAX_RULES} are allowed"
+            )
+        return {
+            "managedBy": self.managed_by,
+            **({"part": self.part} if self.part else {}),
+            "rules": [rule.to_object() for rule in self.rules],
+            **({"quotas": [quota.to_object() for quota in self.quotas]} if self.quotas else {}),
+        }
+
+    def to_object(self) -> Object:
+        """Return the object as `new_object` does."""
+        return new_object(
+            ACCESS_RULES,
+            self.name,
+            self.spec_object(),
+            labels={LABEL_CLUSTER: self.cluster},
+            uid=self.uid,
+            resource_version=self.resource_version,
+        )

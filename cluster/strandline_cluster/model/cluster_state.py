@@ -1,0 +1,204 @@
+"""The state that belongs to no single topic or broker.
+
+The operator creates it. The operator and brokers change it with patches that test the value they read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from strandline_cluster.model.names import cluster_state_name
+from strandline_cluster.model.objects import CLUSTER_STATE, GROUP, LABEL_CLUSTER, Object, new_object
+from strandline_cluster.restore_status import (
+    ANNOTATION_NEEDS_AUTHORIZATION,
+    ANNOTATION_RESTORE,
+    ANNOTATION_RESTORED_AT,
+    RestoreStatus,
+)
+
+# Key of the cluster-wide defaults in `broker_configs` (Kafka's empty resource name).
+ALL_BROKERS: Final = "default"
+ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
+ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
+ANNOTATION_RESTORE_POINT: Final = f"{GROUP}/restore-point"
+ANNOTATION_SUSPENSION: Final = f"{GROUP}/suspension"
+ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
+ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
+ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
+ANNOTATION_USES_SHARE_GROUPS: Final = f"{GROUP}/uses-share-groups"
+MAX_PURGED_IDS: Final = 10_000
+"""Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
+
+
+class Leaving(NamedTuple):
+    """The stored state of a broker that is being removed from the Cluster (design section 4, "Scaling down").
+
+    `round` changes whenever the broker starts to leave again, or must return from retirement because a delayed write placed
+    a replica on it. `removing` means that the broker is empty and may be stopped permanently. After that, the removal must
+    complete before the broker can return.
+    """
+
+    round: int
+    removing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterState:
+    """The cluster id, the next producer id block, dynamic configs, and the topics whose data may be deleted.
+
+    `cluster_id` is the UID of the original Cluster object, and is empty until the operator sets it. It survives deletion
+    and recreation of that object, because clients, volumes and the bucket identify the cluster by it.
+
+    `next_producer_id_block` counts blocks, see `strandline_broker.coordinator.producer_ids`. `broker_configs` is keyed by
+    decimal broker id or `ALL_BROKERS`, and `group_configs` by group id. Brokers delete a topic's data only if its id is in
+    `purged_topic_ids`, never because a PartitionSet is absent.
+
+    Some fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
+    clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
+    credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`,
+    and `uses_share_groups` once a group needs `__share_group_state`. `flush` is the state of the newest flush
+    (`cluster.flush`), `restore_point` that of the restore points (`cluster.restore_points`), and `suspension` that of
+    `spec.suspended` (`cluster.suspension`).
+
+    `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
+
+    `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
+    partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
+
+    `restore` is the progress of `spec.bootstrap`, and `restored_at_ms` is 0 unless the cluster was restored from a bucket.
+    With `needs_authorization`, no StatefulSet is created for a Cluster without authorization. These are annotations too.
+    """
+
+    cluster: str
+    next_producer_id_block: int = 0
+    broker_configs: dict[str, dict[str, str]] = field(default_factory=dict)
+    group_configs: dict[str, dict[str, str]] = field(default_factory=dict)
+    purged_topic_ids: tuple[UUID, ...] = ()
+    cluster_id: str = ""
+    auto_create_topics: bool = True
+    leaving: dict[int, Leaving] = field(default_factory=dict)
+    spread_over: frozenset[int] | None = None
+    users_version: str = ""
+    uses_transactions: bool = False
+    uses_share_groups: bool = False
+    tenants: str = ""
+    has_annotations: bool = field(default=False, compare=False)
+    flush: str = ""
+    restore_point: str = ""
+    suspension: str = ""
+    restore: RestoreStatus | None = None
+    restored_at_ms: int = 0
+    needs_authorization: bool = False
+    generation: int = 0
+    uid: str = ""
+    resource_version: str = ""
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return cluster_state_name(self.cluster)
+
+    @property
+    def restoring(self) -> bool:
+        """Whether the cluster waits for a restore from the bucket, so that no broker may start."""
+        return self.restore is not None and not self.restore.is_finished
+
+    @classmethod
+    def from_object(cls, obj: Object) -> ClusterState:
+        """Read a stored object. Raises `MALFORMED`."""
+        metadata, spec = obj["metadata"], obj["spec"]
+        annotations = metadata.get("annotations") or {}
+        return cls(
+            cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, metadata["name"]),
+            next_producer_id_block=spec.get("nextProducerIdBlock", 0),
+            broker_configs={key: dict(value) for key, value in (spec.get("brokerConfigs") or {}).items()},
+            group_configs={key: dict(value) for key, value in (spec.get("groupConfigs") or {}).items()},
+            purged_topic_ids=tuple(UUID(text) for text in spec.get("purgedTopicIds") or ()),
+            cluster_id=spec.get("clusterId", ""),
+            auto_create_topics=annotations.get(ANNOTATION_AUTO_CREATE_TOPICS) != "false",
+            leaving={
+                int(broker_id): Leaving(entry["round"], entry.get("removing", False))
+                for broker_id, entry in (spec.get("leaving") or {}).items()
+            },
+            spread_over=frozenset(spec["spreadOver"]) if spec.get("spreadOver") is not None else None,
+            users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
+            flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
+            restore_point=annotations.get(ANNOTATION_RESTORE_POINT, ""),
+            suspension=annotations.get(ANNOTATION_SUSPENSION, ""),
+            tenants=annotations.get(ANNOTATION_TENANTS, ""),
+            has_annotations="annotations" in metadata,
+            uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
+            uses_share_groups=annotations.get(ANNOTATION_USES_SHARE_GROUPS) == "true",
+            restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
+            if ANNOTATION_RESTORE in annotations
+            else None,
+            needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
+            restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
+            generation=metadata.get("generation", 0),
+            uid=metadata.get("uid", ""),
+            resource_version=metadata.get("resourceVersion", ""),
+        )
+
+    def spec_object(self) -> dict[str, Any]:
+        """Return the JSON shape of `spec`.
+
+        Every field that may change is present, so that patches can test and replace it.
+        """
+        return {
+            "nextProducerIdBlock": self.next_producer_id_block,
+            "brokerConfigs": {key: dict(value) for key, value in self.broker_configs.items()},
+            "groupConfigs": {key: dict(value) for key, value in self.group_configs.items()},
+            "purgedTopicIds": [str(topic_id) for topic_id in self.purged_topic_ids],
+            **({"clusterId": self.cluster_id} if self.cluster_id else {}),
+            **({"leaving": leaving_object(self.leaving)} if self.leaving else {}),
+            **({"spreadOver": sorted(self.spread_over)} if self.spread_over is not None else {}),
+        }
+
+    def to_object(self) -> Object:
+        """Return the object as `new_object` does."""
+        annotations = {} if self.auto_create_topics else {ANNOTATION_AUTO_CREATE_TOPICS: "false"}
+        if self.users_version:
+            annotations[ANNOTATION_USERS_VERSION] = self.users_version
+        if self.flush:
+            annotations[ANNOTATION_FLUSH_STATE] = self.flush
+        if self.restore_point:
+            annotations[ANNOTATION_RESTORE_POINT] = self.restore_point
+        if self.suspension:
+            annotations[ANNOTATION_SUSPENSION] = self.suspension
+        if self.tenants:
+            annotations[ANNOTATION_TENANTS] = self.tenants
+        if self.uses_transactions:
+            annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
+        if self.uses_share_groups:
+            annotations[ANNOTATION_USES_SHARE_GROUPS] = "true"
+        if self.restore is not None:
+            annotations[ANNOTATION_RESTORE] = self.restore.text
+        return new_object(
+            CLUSTER_STATE,
+            self.name,
+            self.spec_object(),
+            labels={LABEL_CLUSTER: self.cluster},
+            annotations=annotations,
+            uid=self.uid,
+            resource_version=self.resource_version,
+        )
+
+
+def _time_ms(text: str) -> int:
+    """Parse an RFC 3339 time. Return 0 if it is missing or malformed."""
+    try:
+        return round(datetime.fromisoformat(text).timestamp() * 1000)
+    except ValueError:
+        return 0
+
+
+def leaving_object(leaving: Mapping[int, Leaving]) -> dict[str, Any]:
+    """Return the JSON shape of `ClusterState.leaving`."""
+    return {
+        str(broker_id): {"round": entry.round, **({"removing": True} if entry.removing else {})}
+        for broker_id, entry in sorted(leaving.items())
+    }

@@ -1,0 +1,324 @@
+"""A broker's registration, a `coordination.k8s.io/v1` Lease that only the broker writes.
+
+`spec.holderIdentity` is the broker's incarnation, which is new at every start, and annotations hold the other details. An
+empty holder usually means that the broker stopped and released the Lease.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from ipaddress import ip_address
+from typing import Any, Final, NamedTuple
+
+from strandline_cluster.formats import FORMAT_2, FORMAT_5, released_format
+from strandline_cluster.model.names import lease_name
+from strandline_cluster.model.objects import GROUP, LABEL_CLUSTER, LEASE, Object, new_object
+from strandline_cluster.model.storage_report import EMPTY_STORAGE_REPORT, StorageReport
+
+ANNOTATION_BROKER_ID: Final = f"{GROUP}/broker-id"
+ANNOTATION_GENERATION: Final = f"{GROUP}/log-generation"
+ANNOTATION_LISTENERS: Final = f"{GROUP}/listeners"
+ANNOTATION_RACK: Final = f"{GROUP}/rack"
+ANNOTATION_STATE: Final = f"{GROUP}/state"
+ANNOTATION_HTTP: Final = f"{GROUP}/http"
+ANNOTATION_WRITABLE: Final = f"{GROUP}/writable"
+ANNOTATION_STORAGE: Final = f"{GROUP}/storage"
+ANNOTATION_UNOPENED: Final = f"{GROUP}/unopened"
+ANNOTATION_FULL: Final = f"{GROUP}/disk-full"
+ANNOTATION_NODE: Final = f"{GROUP}/node"
+ANNOTATION_RETIRED: Final = f"{GROUP}/retired"
+ANNOTATION_OBEYS_RULES: Final = f"{GROUP}/obeys-access-rules"
+ANNOTATION_TRANSACTIONS: Final = f"{GROUP}/transaction-version"
+ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
+ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
+ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
+ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
+ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
+
+
+class BrokerPhase(StrEnum):
+    """The lifecycle phase that a broker publishes in its Lease.
+
+    starting ──logs recovered──▶ running ──SIGTERM──▶ draining ──all leaderships handed over──▶ (Lease released)
+    """
+
+    STARTING = "starting"
+    RUNNING = "running"
+    DRAINING = "draining"
+
+
+class Endpoint(NamedTuple):
+    """A host name or address, and a TCP port."""
+
+    host: str
+    port: int
+
+
+class BrokerIdentity(NamedTuple):
+    """The facts about a live broker that elections and replica placement use.
+
+    `draining` means that partitions should stop depending on the broker, because it is shutting down or cannot write to its
+    disk (ADR 0010). `node` is its machine, if known. Two replicas of a partition should not share a node.
+    """
+
+    broker_id: int
+    generation: int
+    incarnation: str
+    rack: str | None = None
+    draining: bool = False
+    node: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerLease:
+    """A broker's Lease. `generation` is the log generation (design section 3.2), in [1, 2**53).
+
+    `writable` is False while the broker cannot write to its disk, and `full` is True if the cause is lack of space.
+
+    `storage`, `unopened` and `stuck_transactions` are informational. `unopened` lists the partitions that the broker should
+    lead but whose logs it cannot open (`format_partitions`). `stuck_transactions` describes the transactions that it
+    coordinates and cannot complete.
+
+    `flush` is the broker's progress in the last flush (`cluster.flush`).
+
+    `retired` is the round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends,
+    the broker takes no role, even after a restart or if a partition lists it again.
+
+    `obeys_rules` is True if the broker enforces ACLs when the Cluster enables authorization. Older versions do not.
+
+    `transaction_version` is the highest version that the broker supports, or 0 if it does not support transactions.
+
+    `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
+
+    `certificate` identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
+
+    An older version leaves unknown annotations in place when it takes over a Lease. The annotations therefore record the
+    incarnation that wrote them, and the capabilities in them are ignored if another incarnation holds the Lease.
+    """
+
+    broker_id: int
+    incarnation: str
+    generation: int
+    listeners: dict[str, Endpoint]
+    rack: str | None = None
+    state: BrokerPhase = BrokerPhase.STARTING
+    http: Endpoint | None = None
+    writable: bool = True
+    full: bool = False
+    storage: StorageReport = EMPTY_STORAGE_REPORT
+    unopened: str = ""
+    node: str | None = None
+    retired: int = 0
+    obeys_rules: bool = False
+    transaction_version: int = 0
+    stuck_transactions: str = ""
+    flush: str = ""
+    format_version: int = FORMAT_2
+    certificate: str = ""
+    cluster: str = ""
+    lease_duration_ms: int = 10_000
+    # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
+    acquire_time: str = ""
+    renew_time: str = ""
+    transitions: int = 0
+    uid: str = ""
+    resource_version: str = ""
+
+    @property
+    def name(self) -> str:
+        """Name of the Lease object."""
+        return lease_name(self.cluster, self.broker_id)
+
+    @property
+    def held(self) -> bool:
+        """Whether a broker holds the Lease. False after the broker released it."""
+        return self.incarnation != ""
+
+    @property
+    def identity(self) -> BrokerIdentity:
+        """The broker in the form that `transitions` uses."""
+        return BrokerIdentity(
+            self.broker_id,
+            self.generation,
+            self.incarnation,
+            self.rack,
+            self.state is BrokerPhase.DRAINING or not self.writable,
+            self.node,
+        )
+
+    @classmethod
+    def from_object(cls, obj: Object) -> BrokerLease:
+        """Read a stored Lease. Raises `MALFORMED` when it is not one of a broker."""
+        metadata, spec = obj["metadata"], obj["spec"]
+        annotations = metadata.get("annotations") or {}
+        listeners = json.loads(annotations.get(ANNOTATION_LISTENERS, "{}"))
+        http = annotations.get(ANNOTATION_HTTP)
+        incarnation = spec.get("holderIdentity") or ""
+        format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
+        up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
+        return cls(
+            broker_id=int(annotations[ANNOTATION_BROKER_ID]),
+            incarnation=incarnation,
+            generation=int(annotations[ANNOTATION_GENERATION]),
+            listeners={name: Endpoint(entry["host"], entry["port"]) for name, entry in listeners.items()},
+            rack=annotations.get(ANNOTATION_RACK) or None,
+            state=BrokerPhase(annotations[ANNOTATION_STATE]),
+            http=_parse_endpoint(http) if http else None,
+            writable=annotations.get(ANNOTATION_WRITABLE) != "false",
+            full=annotations.get(ANNOTATION_FULL) == "true",
+            storage=StorageReport.parse(annotations.get(ANNOTATION_STORAGE) or ""),
+            unopened=annotations.get(ANNOTATION_UNOPENED) or "",
+            node=annotations.get(ANNOTATION_NODE) or None,
+            retired=int(annotations.get(ANNOTATION_RETIRED) or 0),
+            obeys_rules=up_to_date and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
+            transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
+            format_version=format_version,
+            stuck_transactions=annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "")
+            if format_version >= FORMAT_5
+            else "",
+            flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
+            certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
+            cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
+            lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
+            acquire_time=spec.get("acquireTime") or "",
+            renew_time=spec.get("renewTime") or "",
+            transitions=spec.get("leaseTransitions", 0),
+            uid=metadata.get("uid", ""),
+            resource_version=metadata.get("resourceVersion", ""),
+        )
+
+    def annotations_object(self) -> dict[str, str]:
+        """Return the annotations with the broker's details. Empty ones are included, to overwrite stale values."""
+        listeners = {name: {"host": host, "port": port} for name, (host, port) in self.listeners.items()}
+        return {
+            ANNOTATION_BROKER_ID: str(self.broker_id),
+            ANNOTATION_GENERATION: str(self.generation),
+            ANNOTATION_LISTENERS: json.dumps(listeners, sort_keys=True),
+            ANNOTATION_STATE: self.state.value,
+            ANNOTATION_RACK: self.rack or "",
+            ANNOTATION_HTTP: f"{self.http.host}:{self.http.port}" if self.http is not None else "",
+            ANNOTATION_WRITABLE: "true" if self.writable else "false",
+            ANNOTATION_STORAGE: self.storage.to_annotation(),
+            ANNOTATION_UNOPENED: self.unopened,
+            ANNOTATION_FULL: "true" if self.full else "",
+            ANNOTATION_NODE: self.node or "",
+            ANNOTATION_RETIRED: str(self.retired) if self.retired else "",
+            ANNOTATION_OBEYS_RULES: "true" if self.obeys_rules else "",
+            ANNOTATION_TRANSACTIONS: str(self.transaction_version) if self.transaction_version else "",
+            ANNOTATION_FORMAT_VERSION: f"{self.format_version}/{self.transitions}",
+            ANNOTATION_STUCK_TRANSACTIONS: self.stuck_transactions,
+            ANNOTATION_FLUSH_REPORT: self.flush,
+            ANNOTATION_CERTIFICATE: self.certificate,
+            ANNOTATION_INCARNATION: self.incarnation,
+        }
+
+    def spec_object(self) -> dict[str, Any]:
+        """Return the JSON shape of `spec`. The duration is rounded up, because Leases store whole seconds."""
+        return {
+            "holderIdentity": self.incarnation,
+            "leaseDurationSeconds": max(1, -(-self.lease_duration_ms // 1000)),
+            "acquireTime": self.acquire_time,
+            "renewTime": self.renew_time,
+            "leaseTransitions": self.transitions,
+        }
+
+    def to_object(self) -> Object:
+        """Return the object as `new_object` does."""
+        return new_object(
+            LEASE,
+            self.name,
+            self.spec_object(),
+            labels={LABEL_CLUSTER: self.cluster} if self.cluster else None,
+            annotations=self.annotations_object(),
+            uid=self.uid,
+            resource_version=self.resource_version,
+        )
+
+
+def _announced_format_version(annotations: Mapping[str, str], transitions: int) -> int:
+    """Return the format version that the current or last holder of a Lease announced.
+
+    An older broker leaves the annotation in place when it takes the Lease over, but it increments `leaseTransitions`. The
+    annotation therefore includes that counter, and applies only while the counter matches.
+    """
+    version, _, announced_at = annotations.get(ANNOTATION_FORMAT_VERSION, "").partition("/")
+    if version.isdecimal() and announced_at == str(transitions):
+        return released_format(int(version))
+    return FORMAT_2
+
+
+def lowest_format_version(leases: Iterable[BrokerLease]) -> int:
+    """Return the highest format version that every broker supports, including brokers that are down."""
+    return min((lease.format_version for lease in leases), default=FORMAT_2)
+
+
+_MAX_UNOPENED_CHARACTERS: Final = 4_000
+_MAX_RANGE_LENGTH: Final = 10_000
+
+
+def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
+    """Format partitions as `orders:0-3,7 users:1`, truncating a very long list."""
+    numbers: dict[str, list[int]] = {}
+    for topic, number in partitions:
+        numbers.setdefault(topic, []).append(number)
+    words: list[str] = []
+    remaining = _MAX_UNOPENED_CHARACTERS
+    for topic, found in sorted(numbers.items()):
+        ranges: list[list[int]] = []
+        for number in sorted(found):
+            if ranges and ranges[-1][1] == number - 1:
+                ranges[-1][1] = number
+            else:
+                ranges.append([number, number])
+        shown = [f"{first}-{last}" if last > first else f"{first}" for first, last in ranges]
+        while shown and len(topic) + len(",".join(shown)) + 2 > remaining:
+            del shown[len(shown) // 2 :]
+        if not shown:
+            break
+        words.append(f"{topic}:{','.join(shown)}")
+        remaining -= len(words[-1]) + 1
+    return " ".join(words)
+
+
+def parse_partitions(text: str) -> dict[str, frozenset[int]]:
+    """Parse the output of `format_partitions` into partitions by topic, skipping malformed parts."""
+    found: dict[str, frozenset[int]] = {}
+    for word in text[:_MAX_UNOPENED_CHARACTERS].split():
+        topic, _, ranges = word.partition(":")
+        numbers: set[int] = set()
+        for part in ranges.split(","):
+            first, _, last = part.partition("-")
+            if first.isdecimal() and (last or first).isdecimal():
+                numbers.update(range(int(first), min(int(last or first), int(first) + _MAX_RANGE_LENGTH) + 1))
+        if numbers:
+            found[topic] = frozenset(numbers)
+    return found
+
+
+def http_endpoint(lease: BrokerLease, internal_listener: str) -> Endpoint | None:
+    """Return a broker's HTTP endpoint, or None if it has none.
+
+    A wildcard address is replaced by the host of the broker's internal listener, or else of its first listener.
+    """
+    if lease.http is None:
+        return None
+    host = lease.http.host
+    if _is_any(host):
+        names = [internal_listener, *lease.listeners]
+        host = next((lease.listeners[name].host for name in names if name in lease.listeners), host)
+    return Endpoint(host, lease.http.port)
+
+
+def _is_any(host: str) -> bool:
+    try:
+        return ip_address(host).is_unspecified
+    except ValueError:
+        return False
+
+
+def _parse_endpoint(text: str) -> Endpoint:
+    host, _, port = text.rpartition(":")
+    return Endpoint(host, int(port))

@@ -1,0 +1,446 @@
+"""Replica placement for new partitions, replication factor changes and manual assignments.
+
+New replicas are spread over racks, then nodes, then brokers, and leaders are spread over brokers. An election picks the
+first in-sync replica, so the second replica is the leader's *successor*. Each broker's successors are spread over all other
+brokers, so that they share its load if it fails. The functions are pure and deterministic, so two concurrent controllers
+choose the same placement.
+
+In a large cluster, all of this happens within one group of brokers for each slice (`broker_groups`).
+
+Users can place new partitions themselves, like Kafka's manual assignment, with an annotation on the Topic:
+
+    strandline.io/replica-assignment: '{"0":[1,2],"1":[2,0]}'
+
+The annotation applies only when a partition is created. Later moves are reassignments. The controller places the partitions
+that it does not list.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from strandline_cluster.broker_groups import GROUP_SIZE, choose_group, uses_groups
+from strandline_cluster.model import (
+    NO_LEADER,
+    SLICE_SIZE,
+    BrokerIdentity,
+    PartitionSet,
+    PartitionState,
+    ReplicaRef,
+)
+from strandline_cluster.transitions import target_of
+
+ANNOTATION_REPLICA_ASSIGNMENT = "strandline.io/replica-assignment"
+# Kubernetes allows 256 KiB of annotations per object.
+MAX_TEXT = 200_000
+
+
+class NotEnoughBrokers(ValueError):  # noqa: N818 - a condition's reason has the same name
+    """The replication factor exceeds the number of brokers, or none of the chosen brokers is alive."""
+
+
+class Domains:
+    """The failure domains of brokers: nodes and racks.
+
+    A broker with an unknown node is treated as its own node, and a node with an unknown rack as its own rack.
+    """
+
+    __slots__ = ("_nodes", "_racks")
+
+    def __init__(self, brokers: Iterable[BrokerIdentity]) -> None:
+        self._nodes: dict[int, str | int] = {}
+        self._racks: dict[int, str | int] = {}
+        for broker in brokers:
+            node = broker.node if broker.node is not None else broker.broker_id
+            self._nodes[broker.broker_id] = node
+            self._racks[broker.broker_id] = broker.rack if broker.rack is not None else node
+
+    def node(self, broker_id: int) -> str | int:
+        """Return the broker's node."""
+        return self._nodes.get(broker_id, broker_id)
+
+    def rack(self, broker_id: int) -> str | int:
+        """Return the broker's rack."""
+        return self._racks.get(broker_id, broker_id)
+
+    def sharing(self, others: Iterable[int]) -> Callable[[int], tuple[int, int]]:
+        """Return a function that counts how many of `others` share a broker's node, and how many share its rack.
+
+        The broker with the smallest pair is the best choice for another replica. Nodes are compared first, because an
+        unused rack has only unused nodes, and an unused node matters more than equal replica counts per rack.
+        """
+        nodes = [self._nodes.get(broker_id, broker_id) for broker_id in others]
+        racks = [self._racks.get(broker_id, broker_id) for broker_id in others]
+        node_of, rack_of = self._nodes, self._racks
+
+        def count(broker_id: int) -> tuple[int, int]:
+            return (
+                nodes.count(node_of.get(broker_id, broker_id)),
+                racks.count(rack_of.get(broker_id, broker_id)),
+            )
+
+        return count
+
+
+@dataclass(slots=True)
+class Load:
+    """The number of replicas and of preferred leaderships (first replicas) on each broker.
+
+    `successions` counts partitions by their first two replicas.
+    """
+
+    replicas: Counter[int] = field(default_factory=Counter)
+    leaders: Counter[int] = field(default_factory=Counter)
+    successions: Counter[tuple[int, ...]] = field(default_factory=Counter)
+
+    @classmethod
+    def of(cls, partition_sets: Iterable[PartitionSet]) -> Load:
+        """Count the given slices as they will be once all requested reassignments are complete."""
+        load = cls()
+        load.replace((), partition_sets)
+        return load
+
+    def replace(self, old: Iterable[PartitionSet], new: Iterable[PartitionSet]) -> None:
+        """Subtract the `old` slices and add the `new` ones. Most changes move no replica and cancel out."""
+        differences: dict[tuple[int, ...], int] = {}
+        for parts, sign in ((old, -1), (new, 1)):
+            for part in parts:
+                for state, number in part.groups:
+                    target = target_of(state)
+                    differences[target] = differences.get(target, 0) + sign * number
+        for target, times in differences.items():
+            if times:
+                self.count(target, times)
+
+    def count(self, replicas: Sequence[int], times: int = 1) -> None:
+        """Count `times` partitions with these replicas. A negative number subtracts them."""
+        for broker_id in replicas:
+            self.replicas[broker_id] += times
+        if replicas:
+            self.leaders[replicas[0]] += times
+        if len(replicas) > 1:
+            self.successions[replicas[0], replicas[1]] += times
+
+    def copy(self) -> Load:
+        """Return an independent copy."""
+        return Load(self.replicas.copy(), self.leaders.copy(), self.successions.copy())
+
+
+def assign(
+    partition_count: int,
+    replication_factor: int,
+    brokers: Sequence[BrokerIdentity],
+    *,
+    load: Load | None = None,
+    near: Collection[int] = (),
+    first_leader_epoch: int = 0,
+    recovering: bool = False,
+) -> list[PartitionState]:
+    """Return the states of new partitions, each with replicas, a leader and all live replicas in the ISR.
+
+    A full ISR is correct only for partitions that never had a record. A broker with an empty incarnation gets replicas but
+    is treated as dead. `first_leader_epoch` must exceed every epoch that this topic id ever had, in the bucket or on a
+    broker. `recovering` means that the records are in the bucket. Raises NotEnoughBrokers, also if a partition has no live
+    replica.
+    """
+    by_id = {broker.broker_id: broker for broker in brokers}
+    placements = assign_replicas(partition_count, replication_factor, brokers, load=load, near=near)
+    return [
+        new_partition(replicas, by_id, first_leader_epoch, recovering=recovering) for replicas in placements
+    ]
+
+
+def new_partition(
+    replicas: Sequence[int],
+    brokers: dict[int, BrokerIdentity],
+    first_leader_epoch: int = 0,
+    *,
+    recovering: bool = False,
+) -> PartitionState:
+    """Return the first state of a new partition with the given replicas (see `assign`)."""
+    alive = [broker_id for broker_id in replicas if broker_id in brokers and brokers[broker_id].incarnation]
+    if not alive:
+        raise NotEnoughBrokers(f"none of the brokers {list(replicas)} is alive")
+    leader = next((broker_id for broker_id in alive if not brokers[broker_id].draining), alive[0])
+    assert leader != NO_LEADER
+    return PartitionState(
+        replicas=tuple(replicas),
+        isr=tuple(ReplicaRef(broker_id, brokers[broker_id].generation) for broker_id in alive),
+        leader=leader,
+        leader_epoch=first_leader_epoch,
+        leader_incarnation=brokers[leader].incarnation,
+        recovering=recovering,
+    )
+
+
+def assign_replicas(
+    partition_count: int,
+    replication_factor: int,
+    brokers: Sequence[BrokerIdentity],
+    *,
+    load: Load | None = None,
+    near: Collection[int] = (),
+) -> list[tuple[int, ...]]:
+    """Return the replicas of each new partition, with the preferred leader first.
+
+    Each partition uses as many racks and nodes as possible. Within that constraint, brokers with the fewest replicas come
+    first. Brokers that already share many partitions are kept apart, so that a failed broker's leaderships spread widely.
+    `near` are the brokers of the slice that the partitions are added to.
+
+    Raises NotEnoughBrokers, and ValueError for a factor below one.
+    """
+    if replication_factor < 1:
+        raise ValueError(f"the replication factor must be at least 1, not {replication_factor}")
+    if replication_factor > len(brokers):
+        raise NotEnoughBrokers(f"replication factor {replication_factor} exceeds the {len(brokers)} brokers")
+    domains = Domains(brokers)
+    placed = load.copy() if load is not None else Load()
+    if not uses_groups(len(brokers)):
+        broker_ids = sorted(broker.broker_id for broker in brokers)
+        return _assign_among(broker_ids, partition_count, replication_factor, domains, placed)
+    result: list[tuple[int, ...]] = []
+    while len(result) < partition_count:
+        group = _group_or_all(brokers, replication_factor, domains, placed, near)
+        count = min(SLICE_SIZE, partition_count - len(result))
+        assigned = _assign_among(group, count, replication_factor, domains, placed.copy())
+        result += assigned
+        for replicas in assigned:
+            placed.count(replicas)
+    return result
+
+
+def _group_or_all(
+    brokers: Sequence[BrokerIdentity], factor: int, domains: Domains, load: Load, near: Collection[int]
+) -> list[int]:
+    """Return the brokers for one slice: a group, or all brokers if they separate replicas better than that group."""
+    everyone = sorted(broker.broker_id for broker in brokers)
+    if factor > GROUP_SIZE:
+        return everyone
+    group = choose_group(brokers, load.replicas, near)
+    return everyone if _crowding(everyone, factor, domains) < _crowding(group, factor, domains) else group
+
+
+def _crowding(broker_ids: Sequence[int], factor: int, domains: Domains) -> list[tuple[int, int]]:
+    """Return the `Domains.sharing` of each replica of one partition that is spread over these brokers."""
+    chosen: list[int] = []
+    crowding = []
+    for _ in range(factor):
+        sharing = domains.sharing(chosen)
+        shared, best = min(
+            (sharing(broker_id), broker_id) for broker_id in broker_ids if broker_id not in chosen
+        )
+        chosen.append(best)
+        crowding.append(shared)
+    return crowding
+
+
+def _assign_among(
+    broker_ids: Sequence[int], partition_count: int, replication_factor: int, domains: Domains, placed: Load
+) -> list[tuple[int, ...]]:
+    """Place partitions on these brokers, as `assign_replicas` describes. Uses `placed` as scratch space."""
+    successions = placed.successions.copy()
+    together: Counter[tuple[int, int]] = Counter()
+    result = []
+    for _ in range(partition_count):
+        chosen = _choose(replication_factor, broker_ids, domains, placed, together)
+        for broker_id in chosen:
+            together.update((broker_id, other) for other in chosen if other != broker_id)
+        orders = [with_successor(_with_leader(chosen, leader), placed.successions) for leader in chosen]
+        result.append(
+            min(orders, key=lambda order: (placed.leaders[order[0]], placed.successions[order[:2]]))
+        )
+        placed.count(result[-1])
+    balance_leaders(result, placed.leaders)
+    # Balancing changed some leaders, so choose the successors again.
+    for index, replicas in enumerate(result):
+        result[index] = with_successor(replicas, successions)
+        successions[result[index][:2]] += 1
+    return result
+
+
+def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ...]]) -> tuple[int, ...]:
+    """Move to second place the follower that is this leader's successor in the fewest partitions."""
+    leader, *followers = replicas
+    if len(followers) < 2:
+        return replicas
+    return (
+        leader,
+        *_with_leader(followers, min(followers, key=lambda follower: successions[leader, follower])),
+    )
+
+
+def _with_leader(replicas: Sequence[int], leader: int) -> tuple[int, ...]:
+    return (leader, *(broker_id for broker_id in replicas if broker_id != leader))
+
+
+def _choose(
+    replication_factor: int,
+    broker_ids: Sequence[int],
+    domains: Domains,
+    placed: Load,
+    together: Counter[tuple[int, int]],
+) -> list[int]:
+    chosen: list[int] = []
+    for _ in range(replication_factor):
+        sharing = domains.sharing(chosen)
+        best = min(
+            (broker_id for broker_id in broker_ids if broker_id not in chosen),
+            key=lambda broker_id: (
+                sharing(broker_id),
+                placed.replicas[broker_id],
+                placed.successions[chosen[0], broker_id] if chosen else 0,
+                sum(together[broker_id, other] for other in chosen),
+                # The first pick is meant to lead, so it should have few leaderships. Followers may have many.
+                -placed.leaders[broker_id] if chosen else placed.leaders[broker_id],
+                broker_id,
+            ),
+        )
+        chosen.append(best)
+    return chosen
+
+
+def balance_leaders(
+    placements: list[tuple[int, ...]], leaders: Counter[int], *, most: int | None = None
+) -> None:
+    """Reorder replicas until no chain of transfers can reduce the load of the busiest leader.
+
+    `leaders` counts each broker's preferred leaderships, including those of other partitions, and is updated in place. A
+    chain passes one leadership from broker to broker through partitions that they share. Every chain improves the balance,
+    so the loop terminates. `most` limits the number of transfers.
+    """
+    # By leader and follower: the partitions whose leadership the leader could transfer to that follower.
+    offers: dict[int, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for index, replicas in enumerate(placements):
+        for other in replicas[1:]:
+            offers[replicas[0]][other].append(index)
+    passed = 0
+    waiting = {broker_id for broker_id, count in leaders.items() if count > 1}
+    while waiting:
+        source = min(waiting, key=lambda broker_id: (-leaders[broker_id], broker_id))
+        chain = _chain_to_less_loaded(placements, offers, leaders, source)
+        passed += len(chain)
+        if most is not None and passed > most:
+            return
+        if not chain:
+            # No chain will appear later either. Every reachable broker leads nearly as many, so no other chain ends there.
+            waiting.remove(source)
+        for index, new_leader in chain:
+            leaders[placements[index][0]] -= 1
+            leaders[new_leader] += 1
+            placements[index] = _with_leader(placements[index], new_leader)
+            for other in placements[index][1:]:
+                offers[new_leader][other].append(index)
+            waiting.add(new_leader)
+
+
+def _chain_to_less_loaded(
+    placements: list[tuple[int, ...]],
+    offers: Mapping[int, dict[int, list[int]]],
+    leaders: Counter[int],
+    source: int,
+) -> list[tuple[int, int]]:
+    """Return (partition, new leader) steps from `source` to a broker with at least two fewer leaderships."""
+    reached: dict[int, list[tuple[int, int]]] = {source: []}
+    queue = deque([source])
+    while queue:
+        broker_id = queue.popleft()
+        for other, indexes in offers[broker_id].items():
+            while indexes and placements[indexes[-1]][0] != broker_id:
+                indexes.pop()  # the partition has another leader by now
+            if not indexes or other in reached:
+                continue
+            reached[other] = [*reached[broker_id], (indexes[-1], other)]
+            if leaders[other] <= leaders[source] - 2:
+                return reached[other]
+            queue.append(other)
+    return []
+
+
+def with_factor(
+    replicas: Sequence[int],
+    factor: int,
+    brokers: Sequence[BrokerIdentity],
+    *,
+    in_sync: Collection[int],
+    load: Load,
+) -> tuple[int, ...]:
+    """Return a partition's replicas for a new replication factor, with the preferred leader first.
+
+    `brokers` are the brokers that may receive replicas. New replicas go to unused racks and nodes first, then to the
+    partition's group, then to the brokers with the fewest replicas. A new replica becomes the preferred leader if that
+    improves the leader balance.
+
+    Out-of-sync replicas are removed first, then those on brokers that may not receive replicas, because these may be about
+    to leave. After that the preferred leader is kept, and replicas that share a node or rack are removed before those on
+    the fullest brokers.
+
+    Raises NotEnoughBrokers, and ValueError for a factor below one.
+    """
+    if factor < 1:
+        raise ValueError(f"the replication factor must be at least 1, not {factor}")
+    domains = Domains(brokers)
+    eligible = sorted(broker.broker_id for broker in brokers)
+    result = list(replicas)
+    is_grouped = len(result) < factor and uses_groups(len(brokers))
+    group = choose_group(brokers, load.replicas, replicas) if is_grouped else ()
+    while len(result) < factor:
+        others = [broker_id for broker_id in eligible if broker_id not in result]
+        if not others:
+            raise NotEnoughBrokers(f"replication factor {factor} exceeds the {len(brokers)} brokers")
+        sharing = domains.sharing(result)
+        result.append(min(others, key=lambda b: (sharing(b), b not in group, load.replicas[b], b)))
+    added = result[len(replicas) :]
+    least_loaded = min(added, key=lambda b: load.leaders[b], default=None)
+    if least_loaded is not None and load.leaders[least_loaded] + 1 < load.leaders[result[0]]:
+        result.remove(least_loaded)
+        result.insert(0, least_loaded)
+    while len(result) > factor:
+        sharing = domains.sharing(result)
+        preferred = result[0]
+        leaving = max(
+            result,
+            key=lambda b: (
+                b not in in_sync,
+                b not in eligible,
+                b != preferred,
+                sharing(b),
+                load.replicas[b],
+                result.index(b),
+            ),
+        )
+        result.remove(leaving)
+    return with_successor(tuple(result), load.successions) if added else tuple(result)
+
+
+def format_assignment(assignment: Mapping[int, Sequence[int]]) -> str:
+    """Return the text of the annotation."""
+    wanted = {str(number): list(replicas) for number, replicas in sorted(assignment.items())}
+    return json.dumps(wanted, separators=(",", ":"))
+
+
+def parse_assignment(text: str) -> dict[int, tuple[int, ...]]:
+    """Parse the annotation into replicas by partition. Raises ValueError with a message for the user."""
+    try:
+        found = {
+            int(number): tuple(map(_broker_id, replicas)) for number, replicas in json.loads(text).items()
+        }
+    except (ValueError, TypeError, AttributeError) as error:
+        raise ValueError(
+            f"the annotation {ANNOTATION_REPLICA_ASSIGNMENT} is not like "
+            f'{{"0":[1,2],"1":[2,0]}} (partition: brokers): {error}'
+        ) from error
+    for number, replicas in found.items():
+        if not replicas or len(set(replicas)) != len(replicas):
+            raise ValueError(
+                f"the annotation {ANNOTATION_REPLICA_ASSIGNMENT} must name different brokers for partition {number}"
+            )
+    return found
+
+
+def _broker_id(broker_id: object) -> int:
+    if not isinstance(broker_id, int) or broker_id < 0:
+        raise ValueError(f"{broker_id!r} is not a broker id")
+    return broker_id

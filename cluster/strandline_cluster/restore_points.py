@@ -1,0 +1,64 @@
+"""The state of a cluster's restore points, which is an annotation on ClusterState (design 7.8). Pure.
+
+The writer of the cluster record changes it by compare-and-swap. Brokers read it to decide whether deletions wait, and the
+controller copies it to `Cluster.status.restorePoint`.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from strandline_cluster.flush import parse_annotation
+from strandline_cluster.model import ClusterState
+
+MAX_UNCOVERED_TEXTS: Final = 10
+LIFETIME_INTERVALS: Final = 3
+MIN_LIFETIME_MS: Final = 3_600_000
+
+
+def lifetime_ms(interval_ms: int) -> int:
+    """Return how long a point may remain the newest before it is withdrawn."""
+    return max(LIFETIME_INTERVALS * interval_ms, MIN_LIFETIME_MS)
+
+
+class PointState(NamedTuple):
+    """The annotation. Times are Unix milliseconds.
+
+    - `epoch`: the epoch of the last writer. A writer of a lower epoch must not change the annotation.
+    - `protects`: whether deletions wait for a point. It is false if there is no point, or only a withdrawn one.
+    - `interval_ms`: the interval of the newest point, or 0 if points are off. `since_ms` is when they were turned on.
+    - `name`, `taken_at_ms`: the newest point. They are empty if there is none, or if it is withdrawn or damaged.
+    - `uncovered_count`: the partitions that it does not cover, except those that opted out or follow a mirror's source.
+      `uncovered` describes them, and also the following ones.
+    - `problem`: why the last attempts have failed.
+    """
+
+    epoch: int = 0
+    protects: bool = False
+    interval_ms: int = 0
+    since_ms: int = 0
+    name: tuple[int, ...] = ()
+    taken_at_ms: int = 0
+    uncovered_count: int = 0
+    uncovered: tuple[str, ...] = ()
+    problem: str = ""
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return the age of the newest point, or how long points have been on if there is none."""
+        return max(0, now_ms - (self.taken_at_ms or self.since_ms))
+
+    def is_expired(self, now_ms: int) -> bool:
+        """Whether the newest point should have been replaced or withdrawn by now."""
+        return self.age_ms(now_ms) > lifetime_ms(self.interval_ms)
+
+
+@lru_cache(maxsize=16)
+def _parse(text: str) -> PointState:
+    # A malformed annotation may have hidden a point, so deletions wait until the writer has replaced it.
+    return parse_annotation(PointState(), text, malformed=PointState(protects=True)) if text else PointState()
+
+
+def points_of(state: ClusterState | None) -> PointState:
+    """Return the state of a cluster's restore points."""
+    return _parse(state.restore_point if state is not None else "")

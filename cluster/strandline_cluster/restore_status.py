@@ -1,0 +1,105 @@
+"""A Cluster's `spec.bootstrap`, and the progress of its restore (design 7.7). Pure.
+
+The progress is a JSON annotation on the ClusterState, in the shape of `Cluster.status.restore`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from strandline_cluster.bucket_spec import provider_of
+
+ANNOTATION_RESTORE: Final = "strandline.io/restore"
+ANNOTATION_RESTORED_AT: Final = "strandline.io/restored-at"
+ANNOTATION_NEEDS_AUTHORIZATION: Final = "strandline.io/needs-authorization"
+"""Set on the ClusterState by `tier restore`, which runs before the Cluster exists, if the source had authorization."""
+NEVER: Final = "Never"
+REQUIRED: Final = "Required"
+_SERVER_FIELDS: Final = ("provider", "account", "endpointUrl")
+_CONNECTION_FIELDS: Final = ("endpointUrl", "region", "pathStyle", "caBundle", "credentialsSecret")
+
+
+class RestorePhase(StrEnum):
+    """Brokers start only in the phases `COMPLETED` and `SKIPPED`."""
+
+    PENDING = "Pending"
+    RESTORING = "Restoring"
+    STALLED = "Stalled"
+    COMPLETED = "Completed"
+    SKIPPED = "Skipped"
+
+
+class RecoveryTarget(StrEnum):
+    """The state that a restore returns to: the last restore point, or everything that was uploaded."""
+
+    POINT = "Point"
+    NEWEST = "Newest"
+
+
+class RestoreStatus(NamedTuple):
+    """The value of the annotation. `text` is its stored form, which a compare-and-swap tests."""
+
+    text: str
+
+    @classmethod
+    def of(cls, phase: RestorePhase, **fields: Any) -> RestoreStatus:
+        """Return a status with these fields of `Cluster.status.restore`. None and empty values are omitted."""
+        given = {name: value for name, value in fields.items() if value not in (None, "", [])}
+        return cls(json.dumps({**given, "phase": phase.value}, sort_keys=True, separators=(",", ":")))
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The JSON object. A malformed annotation reads as `Pending`, so that no partial restore is served."""
+        try:
+            fields: dict[str, Any] = json.loads(self.text)
+            RestorePhase(fields["phase"])
+        except (ValueError, KeyError, TypeError):
+            return {"phase": RestorePhase.PENDING.value}
+        return fields
+
+    @property
+    def phase(self) -> RestorePhase:
+        """The phase."""
+        return RestorePhase(self.fields["phase"])
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether brokers may start."""
+        return self.phase in (RestorePhase.COMPLETED, RestorePhase.SKIPPED)
+
+    @property
+    def source_cluster_id(self) -> str:
+        """The id of the source cluster. It is set when the copy begins, and never changes."""
+        return str(self.fields.get("sourceClusterId", ""))
+
+
+class BootstrapSpec(NamedTuple):
+    """`Cluster.spec.bootstrap`. `source` has the shape of `spec.tiering`, with the inherited fields filled in."""
+
+    from_bucket: str
+    cluster_id: str
+    source: Mapping[str, Any] | None
+    skip_topics: frozenset[str]
+    recovery_target: RecoveryTarget
+
+    @classmethod
+    def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:
+        """Read it from a Cluster's spec."""
+        given, tiering = cluster_spec.get("bootstrap") or {}, cluster_spec.get("tiering") or {}
+        source = given.get("source")
+        if source is not None:
+            # The credentials of `spec.tiering` must never reach another server.
+            server = {**tiering, "provider": provider_of(tiering)}
+            is_same_server = all(source.get(name) in (None, server.get(name)) for name in _SERVER_FIELDS)
+            inherited = ("provider", "account", "bucket", *(_CONNECTION_FIELDS if is_same_server else ()))
+            source = {**{name: tiering[name] for name in inherited if name in tiering}, **source}
+        return cls(
+            given.get("fromBucket", NEVER),
+            given.get("clusterId", "").lower(),
+            source,
+            frozenset(given.get("skipTopics") or ()),
+            RecoveryTarget(given.get("recoveryTarget", RecoveryTarget.NEWEST)),
+        )

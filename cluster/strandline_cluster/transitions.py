@@ -1,0 +1,795 @@
+"""The legal transitions of partitions and PartitionSets: ISR changes, elections, reassignments and configs. Pure.
+
+Each function takes a frozen state and some observations, and returns the next state. If nothing changes, it returns the
+same object. Otherwise `partition_epoch`, or a PartitionSet's `topic_epoch`, is higher. Store the result with `patches`,
+which tests the original epochs, so that only one of two concurrent decisions succeeds.
+
+**Rules.** The first functions are the predicates that protect acknowledged records. Removing any of them allows a short
+trace that loses such a record (design sections 3.2 to 3.4). Transitions call them through a `Rules` value, so that the
+model checker can replace one rule with a constant and verify that it finds that trace. All other callers use `RULES`.
+`live` maps the ids of live brokers to the details in their Leases. The *effective* minimum ISR is `min.insync.replicas`,
+capped at the partition's replication factor.
+
+**In-sync replicas.** The controller fences dead brokers. The leader shrinks and grows the ISR, and steps down. A replica
+moves between these states:
+
+    outside ──grow_isr: caught up in this epoch──▶ in sync
+    in sync ──fence, step_down or shrink_isr (it lags or drains), ISR stays at the minimum──▶ outside
+    in sync ──fence, step_down or shrink_isr, ISR falls below the minimum──▶ eligible (ELR)
+    eligible ──grow_isr──▶ in sync
+    eligible ──the ISR is back at the minimum──▶ outside
+    in sync or eligible ──its log generation changed──▶ outside
+
+**Elections.** Whenever Leases change, the controller calls `react`, which combines `fence` and `elect` in one change. A
+partition moves between these states:
+
+    led ──leader dead or restarted; an eligible replica is alive──▶ led, in a new epoch
+    led ──no eligible replica is alive──▶ offline (leader -1), in a new epoch
+    offline ──an eligible replica returns──▶ led, in a new epoch
+    any ──an election that may lose records which the bucket has──▶ led, in a new epoch, recovering
+    restored: recovering, with empty ISR and ELR ──a replica is alive──▶ led, in a new epoch, recovering
+    led, recovering ──its leader's log agrees with the bucket (`recovered`)──▶ led
+    led ──nothing more may be written to the bucket in this epoch (`renew_epoch`)──▶ led by the same, in a new epoch
+
+**Reassignments** move a partition to other brokers as Kafka does: add the new replicas, wait until they are in sync,
+transfer leadership, and drop the old replicas. All progress is stored in the partition (`replicas`, `adding`, `removing`,
+`target`), so any controller can resume a reassignment. The controller decides how many partitions move at once.
+
+    at rest ──request_reassignment: brokers to add──▶ waiting (`target`) ──begin_reassignment──▶ moving
+    at rest ──request_reassignment: none to add──▶ moving
+    moving (`adding`, `removing`) ──advance_reassignment: in sync, handed over, dropped──▶ at rest
+    waiting or moving ──request_reassignment──▶ the same with another target
+    waiting ──cancel_reassignment──▶ at rest
+    moving ──cancel_reassignment──▶ moving back, or at rest
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import NamedTuple
+
+from strandline_cluster.model import (
+    NO_LEADER,
+    SLICE_SIZE,
+    BrokerIdentity,
+    PartitionSet,
+    PartitionState,
+    ReplicaRef,
+)
+
+Live = Mapping[int, BrokerIdentity]
+
+
+class FollowerProgress(NamedTuple):
+    """A leader's record of a follower's last fetch.
+
+    `fetched_epoch` is the leader epoch of that fetch, or -1 if there was none. `log_end` is the follower's log end offset
+    at that time, or its synced offset if the cluster has `flush: Fsync`.
+    """
+
+    broker_id: int
+    generation: int
+    fetched_epoch: int
+    log_end: int
+
+
+def effective_min_isr(min_isr: int, state: PartitionState) -> int:
+    """Return the minimum ISR size that applies to a partition, like Kafka's `effectiveMinIsr`.
+
+    Replicas that are being added do not raise it. The leader and the controller must agree on this value, because the
+    controller must not keep an ELR while the leader advances the high watermark.
+    """
+    return max(1, min(min_isr, len(state.replicas) - len(state.adding)))
+
+
+def generation_matches(ref: ReplicaRef, live: Live) -> bool:
+    """Whether the broker is alive and has the log generation in `ref`.
+
+    A log of another generation may have lost acknowledged records. Electing that replica would lose them everywhere, and
+    treating it as in sync would let the high watermark rely on records that it no longer has.
+    """
+    broker = live.get(ref.broker_id)
+    return broker is not None and broker.generation == ref.generation
+
+
+def needs_new_epoch(state: PartitionState, leader: int, incarnation: str) -> bool:
+    """Whether the current epoch was given to another broker, or to another incarnation of the same broker.
+
+    A leader that crashed may have lost unsynced records that followers already fetched. In a new epoch the followers
+    compare logs and truncate. In the same epoch they would not notice the divergence.
+    """
+    return leader != state.leader or incarnation != state.leader_incarnation
+
+
+def may_shrink_to(members: Collection[ReplicaRef]) -> bool:
+    """Whether the ISR may shrink to `members`. It must never become empty.
+
+    The last member is the only replica known to have every acknowledged record, so a later election must know which one it
+    is.
+    """
+    return len(members) > 0
+
+
+def keeps_former_members(isr_size: int, min_isr: int) -> bool:
+    """Whether members that leave the ISR stay eligible (KIP-966), which they do while it is below the effective minimum.
+
+    Only then is the high watermark frozen, so that former members still have every acknowledged record. Once the ISR
+    reaches the minimum again, the high watermark advances without them and they must leave the ELR.
+    """
+    return isr_size < min_isr
+
+
+def may_lead_after_data_loss(state: PartitionState, min_isr: int, *, flush_replicated: bool) -> bool:
+    """Whether a sole ISR member may lead although its log may have lost records.
+
+    With a minimum ISR of one and acknowledgement from memory, the user has accepted that one crash can lose records.
+    Waiting for records that no broker has would only add an outage. The election reports the possible loss.
+    """
+    return flush_replicated and min_isr == 1 and len(state.isr) == 1
+
+
+def fetched_in_epoch(follower: FollowerProgress, leader_epoch: int) -> bool:
+    """Whether the follower fetched from this leader in this epoch.
+
+    Only such a fetch has compared the two logs. Progress under another leader may include records that must be truncated.
+    """
+    return follower.fetched_epoch == leader_epoch
+
+
+def generation_is_current(follower: FollowerProgress, live: Live) -> bool:
+    """Whether the follower fetched with the generation in its Lease.
+
+    Without this check, a delayed fetch from before a crash would vouch for a log that has since lost records.
+    """
+    return generation_matches(ReplicaRef(follower.broker_id, follower.generation), live)
+
+
+def has_caught_up(follower: FollowerProgress, high_watermark: int, epoch_start: int) -> bool:
+    """Whether the follower has every record that may have been acknowledged.
+
+    It must reach both the high watermark and the start of the leader's epoch. A new leader does not know its predecessor's
+    high watermark, only that it was not past the start of the new epoch.
+    """
+    return follower.log_end >= max(high_watermark, epoch_start)
+
+
+def high_watermark_replicas(
+    confirmed: Iterable[ReplicaRef], attempted: Iterable[Iterable[ReplicaRef]]
+) -> frozenset[ReplicaRef]:
+    """Return the replicas that must have a record before the high watermark passes it: the union of all possible ISRs.
+
+    An ISR change with an unknown outcome may or may not be stored, so only replicas outside both ISRs can be ignored.
+    """
+    return frozenset(confirmed).union(*attempted)
+
+
+def may_advance_high_watermark(confirmed: Collection[ReplicaRef], min_isr: int) -> bool:
+    """Whether the high watermark may advance, which requires the *confirmed* ISR to have the effective minimum size.
+
+    This is the counterpart of `keeps_former_members`. An attempted ISR is ignored, because it may never be stored.
+    """
+    return len(confirmed) >= min_isr
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """The safety predicates that the transitions use."""
+
+    generation_matches: Callable[[ReplicaRef, Live], bool] = generation_matches
+    needs_new_epoch: Callable[[PartitionState, int, str], bool] = needs_new_epoch
+    may_shrink_to: Callable[[Collection[ReplicaRef]], bool] = may_shrink_to
+    keeps_former_members: Callable[[int, int], bool] = keeps_former_members
+    fetched_in_epoch: Callable[[FollowerProgress, int], bool] = fetched_in_epoch
+    generation_is_current: Callable[[FollowerProgress, Live], bool] = generation_is_current
+    has_caught_up: Callable[[FollowerProgress, int, int], bool] = has_caught_up
+
+
+RULES = Rules()
+
+
+def with_isr(
+    state: PartitionState,
+    members: Iterable[ReplicaRef],
+    *,
+    min_isr: int,
+    lost: Collection[ReplicaRef] = (),
+    rules: Rules = RULES,
+) -> PartitionState:
+    """Return `state` with a new ISR and the ELR that follows from it (KIP-966).
+
+    `min_isr` is the topic's setting. The replicas in `lost` have lost records and are excluded from the ELR. Both lists are
+    kept in replica order, so that equal sets give equal states.
+    """
+    by_broker = {ref.broker_id: ref for ref in members}
+    isr = tuple(by_broker[broker_id] for broker_id in state.replicas if broker_id in by_broker)
+    elr: tuple[ReplicaRef, ...] = ()
+    if rules.keeps_former_members(len(isr), effective_min_isr(min_isr, state)):
+        former = {ref.broker_id: ref for ref in (*state.elr, *state.isr) if ref not in lost}
+        elr = tuple(
+            former[broker_id]
+            for broker_id in state.replicas
+            if broker_id in former and broker_id not in by_broker
+        )
+    if isr == state.isr and elr == state.elr:
+        return state
+    return replace(state, isr=isr, elr=elr, partition_epoch=state.partition_epoch + 1)
+
+
+def replaced_logs(state: PartitionState, live: Live, rules: Rules = RULES) -> list[ReplicaRef]:
+    """Return the ISR and ELR members whose brokers are alive with another log generation."""
+    return [
+        ref
+        for ref in (*state.isr, *state.elr)
+        if ref.broker_id in live and not rules.generation_matches(ref, live)
+    ]
+
+
+def depose(state: PartitionState) -> PartitionState:
+    """Return the partition without a leader, in a new epoch."""
+    return replace(
+        state,
+        leader=NO_LEADER,
+        leader_incarnation="",
+        leader_epoch=state.leader_epoch + 1,
+        partition_epoch=state.partition_epoch + 1,
+    )
+
+
+def step_down(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> PartitionState:
+    """Return the partition without a leader, in a new epoch. A leader does this when its log is unusable.
+
+    If another ISR member is alive, the leader also leaves the ISR, so that it is not re-elected immediately. That is safe,
+    because the remaining members have every acknowledged record. Otherwise it stays in the ISR, because its log may be the
+    only one that returns.
+    """
+    others = [ref for ref in state.isr if ref.broker_id != state.leader]
+    if not any(rules.generation_matches(ref, live) for ref in others):
+        return depose(state)
+    left = with_isr(state, others, min_isr=min_isr, rules=rules)
+    return replace(depose(left), partition_epoch=state.partition_epoch + 1)
+
+
+def fence(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> PartitionState:
+    """Remove dead brokers from the ISR, and replicas with a new log generation from both the ISR and the ELR.
+
+    Dead members are removed only while an intact member is alive. Otherwise they all stay, because the first to return with
+    an intact log has every acknowledged record. A member whose log was replaced is always removed, unless it is the last
+    one.
+
+    The `leader` field is unchanged even if the leader was removed. Such a state must not be stored, so `react` holds an
+    election in the same change.
+    """
+    intact = [ref for ref in state.isr if rules.generation_matches(ref, live)]
+    absent = [ref for ref in state.isr if ref.broker_id not in live]
+    members = intact or absent
+    if not rules.may_shrink_to(members):
+        # The last member stays although its log was replaced. `generation_matches` keeps it from leading.
+        members = [_last_member(state)] if state.isr else []
+    lost = replaced_logs(state, live, rules)
+    return with_isr(state, members, min_isr=min_isr, lost=lost, rules=rules)
+
+
+def _last_member(state: PartitionState) -> ReplicaRef:
+    for ref in state.isr:
+        if ref.broker_id == state.leader:
+            return ref
+    return state.isr[0]
+
+
+def shrink_isr(
+    state: PartitionState, *, out_of_sync: Collection[int], min_isr: int, rules: Rules = RULES
+) -> PartitionState:
+    """Remove the followers in `out_of_sync` from the ISR. The leader makes this decision and never removes itself.
+
+    The high watermark still waits for these followers until the change is confirmed (`high_watermark_replicas`).
+    """
+    members = [ref for ref in state.isr if ref.broker_id == state.leader or ref.broker_id not in out_of_sync]
+    if not rules.may_shrink_to(members):
+        return state
+    return with_isr(state, members, min_isr=min_isr, rules=rules)
+
+
+def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...]:
+    """Return the draining followers that can leave the ISR without taking it below the minimum.
+
+    The leader removes them while they still replicate (`shrink_isr`), so that no write waits for them when they stop. A
+    draining leader removes none, because one of them will succeed it, and because a cluster that stops entirely should keep
+    its ISRs.
+    """
+    leader = live.get(state.leader)
+    if leader is None or leader.draining:
+        return ()
+    leaving = [
+        broker_id
+        for broker_id, _ in state.isr
+        if broker_id != state.leader and broker_id in live and live[broker_id].draining
+    ]
+    if not leaving:
+        return ()
+    return tuple(leaving[: max(0, len(state.isr) - effective_min_isr(min_isr, state))])
+
+
+def is_available_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
+    """Whether a partition has a live leader and the minimum ISR without this broker."""
+    others = sum(ref.broker_id != broker_id for ref in state.isr)
+    return state.leader != broker_id and state.leader in live and others >= effective_min_isr(min_isr, state)
+
+
+def may_join_isr(
+    state: PartitionState,
+    follower: FollowerProgress,
+    *,
+    live: Live,
+    high_watermark: int,
+    epoch_start: int,
+    rules: Rules = RULES,
+) -> bool:
+    """Whether the leader may add the follower to the ISR.
+
+    `epoch_start` is the first offset of the leader's epoch. A draining broker is about to stop and may not rejoin.
+    """
+    broker = live.get(follower.broker_id)
+    return (
+        follower.broker_id in state.replicas
+        and broker is not None
+        and not broker.draining
+        and rules.fetched_in_epoch(follower, state.leader_epoch)
+        and rules.generation_is_current(follower, live)
+        and rules.has_caught_up(follower, high_watermark, epoch_start)
+    )
+
+
+def grow_isr(
+    state: PartitionState,
+    follower: FollowerProgress,
+    *,
+    live: Live,
+    high_watermark: int,
+    epoch_start: int,
+    min_isr: int,
+    rules: Rules = RULES,
+) -> PartitionState:
+    """Add a follower to the ISR if `may_join_isr` allows it. The leader makes this decision."""
+    if not may_join_isr(
+        state, follower, live=live, high_watermark=high_watermark, epoch_start=epoch_start, rules=rules
+    ):
+        return state
+    joined = ReplicaRef(follower.broker_id, follower.generation)
+    members = [ref for ref in state.isr if ref.broker_id != joined.broker_id]
+    return with_isr(state, [*members, joined], min_isr=min_isr, rules=rules)
+
+
+class ElectionResult(StrEnum):
+    """The outcome of an election. ELIGIBLE and all later values warrant an Event."""
+
+    UNCHANGED = "Unchanged"
+    IN_SYNC = "InSync"
+    ELIGIBLE = "Eligible"
+    POSSIBLE_LOSS = "PossibleLoss"
+    UNCLEAN = "Unclean"
+    RESTORED = "Restored"
+    OFFLINE = "Offline"
+
+
+@dataclass(frozen=True, slots=True)
+class Election:
+    """The state after an election, and the election's outcome."""
+
+    state: PartitionState
+    outcome: ElectionResult
+
+
+def has_valid_leader(state: PartitionState, live: Live, rules: Rules = RULES) -> bool:
+    """Whether the leader is alive with the incarnation and the log generation for which it was elected."""
+    broker = live.get(state.leader)
+    return (
+        broker is not None
+        and not rules.needs_new_epoch(state, state.leader, broker.incarnation)
+        and any(ref.broker_id == state.leader and rules.generation_matches(ref, live) for ref in state.isr)
+    )
+
+
+def elect(
+    state: PartitionState,
+    *,
+    live: Live,
+    min_isr: int,
+    unclean_allowed: bool = False,
+    flush_replicated: bool = False,
+    prefer_first: bool = False,
+    replaced: Collection[int] = (),
+    tierable: bool = False,
+    rules: Rules = RULES,
+) -> Election:
+    """Elect a leader from `live` if the partition needs one.
+
+    Candidates are tried in this order, and in replica order within each group:
+
+    - ISR members with the recorded log generation.
+    - ELR members with the recorded log generation.
+    - A sole ISR member that may have lost records, if that risk was accepted (`may_lead_after_data_loss`).
+    - Any replica, if the topic sets `unclean.leader.election.enable` or the partition is being restored from the bucket (it
+      is recovering and has neither ISR nor ELR).
+
+    A draining leader hands over to an ISR member that is not draining, and keeps leading if there is none. `prefer_first`
+    moves leadership to the first replica if it is in sync (Kafka's preferred election). `replaced` lists further brokers
+    whose logs are known to be replaced, which an unclean election tries last. `tierable` means that the bucket may have
+    records of the topic, so an election that may lose records marks the partition as `recovering`.
+    """
+    election = _elect_in_sync(state, live, rules, prefer_first=prefer_first)
+    if election is not None:
+        return election
+    eligible = _candidates(state, state.elr, live, rules)
+    if eligible:
+        leader = next((broker for broker in eligible if not broker.draining), eligible[0])
+        # The last ISR members stay eligible, because the high watermark has not advanced without them.
+        lost = replaced_logs(state, live, rules)
+        alone = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
+        return Election(_led_by(alone, leader, rules, like=state), ElectionResult.ELIGIBLE)
+    if may_lead_after_data_loss(state, effective_min_isr(min_isr, state), flush_replicated=flush_replicated):
+        sole = live.get(state.isr[0].broker_id)
+        if sole is not None:
+            return Election(
+                _with_sole_leader(state, sole, rules, tierable=tierable), ElectionResult.POSSIBLE_LOSS
+            )
+    is_restored = state.recovering and not (state.isr or state.elr)
+    if unclean_allowed or is_restored:
+        candidates = _unclean_candidates(state, live, replaced, rules)
+        if candidates:
+            outcome = ElectionResult.RESTORED if is_restored else ElectionResult.UNCLEAN
+            return Election(_with_sole_leader(state, candidates[0], rules, tierable=tierable), outcome)
+    if state.leader == NO_LEADER:
+        return Election(state, ElectionResult.UNCHANGED)
+    return Election(depose(state), ElectionResult.OFFLINE)
+
+
+def _elect_in_sync(state: PartitionState, live: Live, rules: Rules, *, prefer_first: bool) -> Election | None:
+    """Keep the leader or elect another ISR member. Return None if no member can lead."""
+    valid = has_valid_leader(state, live, rules)
+    if valid and not live[state.leader].draining and not prefer_first:
+        return Election(state, ElectionResult.UNCHANGED)
+    in_sync = _candidates(state, state.isr, live, rules)
+    staying = [broker for broker in in_sync if not broker.draining]
+    wanted = staying or in_sync
+    if valid:
+        wanted = [broker for broker in staying if prefer_first and broker.broker_id == state.replicas[0]]
+        if not wanted and live[state.leader].draining:
+            wanted = staying
+        if not wanted or wanted[0].broker_id == state.leader:
+            return Election(state, ElectionResult.UNCHANGED)
+    return Election(_led_by(state, wanted[0], rules), ElectionResult.IN_SYNC) if wanted else None
+
+
+def react(
+    state: PartitionState,
+    *,
+    live: Live,
+    min_isr: int,
+    unclean_allowed: bool = False,
+    flush_replicated: bool = False,
+    tierable: bool = False,
+    rules: Rules = RULES,
+) -> Election:
+    """Respond to a change of the live brokers by applying `fence` and then `elect` as one change.
+
+    A new leader starts without the draining ISR members that it does not need (`removable_followers`, ADR 0007). It would
+    remove them immediately anyway, and its commits would depend on them until that write was stored.
+    """
+    fenced = fence(state, live=live, min_isr=min_isr, rules=rules)
+    election = elect(
+        fenced,
+        live=live,
+        min_isr=min_isr,
+        unclean_allowed=unclean_allowed,
+        flush_replicated=flush_replicated,
+        replaced=[ref.broker_id for ref in replaced_logs(state, live, rules)],
+        tierable=tierable,
+        rules=rules,
+    )
+    if election.state is state:
+        return election
+    new = election.state
+    if new.leader_epoch > state.leader_epoch:
+        leaving = removable_followers(new, live=live, min_isr=min_isr)
+        if leaving:
+            new = shrink_isr(new, out_of_sync=leaving, min_isr=min_isr, rules=rules)
+    return replace(election, state=replace(new, partition_epoch=state.partition_epoch + 1))
+
+
+def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> PartitionState:
+    """Clear `recovering`. Only the leader of the current epoch can do so, and other callers get the same state back.
+
+    That leader must have confirmed a manifest of its own in this epoch, or know that the bucket has no data of the
+    partition (design section 7.3).
+    """
+    if not state.recovering or (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
+        return state
+    return replace(state, recovering=False, partition_epoch=state.partition_epoch + 1)
+
+
+def renew_epoch(
+    state: PartitionState, *, broker_id: int, leader_epoch: int, above: int, recovering: bool
+) -> PartitionState:
+    """Give the same leader incarnation a new epoch that is also higher than `above`, an epoch used in the bucket.
+
+    Only the leader of `leader_epoch` can do so, and other callers get the same state back. `recovering` means that the
+    bucket may have records that this leader lacks.
+    """
+    if (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
+        return state
+    return replace(
+        state,
+        leader_epoch=max(leader_epoch, above) + 1,
+        partition_epoch=state.partition_epoch + 1,
+        recovering=state.recovering or recovering,
+    )
+
+
+def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules = RULES) -> PartitionState:
+    """Return the partition led by a live ISR member that is not draining, or the same state for any other broker."""
+    for broker in _candidates(state, state.isr, live, rules):
+        if broker.broker_id == successor and not broker.draining:
+            return _led_by(state, broker, rules)
+    return state
+
+
+def _ref(broker: BrokerIdentity) -> ReplicaRef:
+    return ReplicaRef(broker.broker_id, broker.generation)
+
+
+def _candidates(
+    state: PartitionState, refs: Iterable[ReplicaRef], live: Live, rules: Rules
+) -> list[BrokerIdentity]:
+    fit = {ref.broker_id for ref in refs if rules.generation_matches(ref, live)}
+    return [live[broker_id] for broker_id in state.replicas if broker_id in fit]
+
+
+def _unclean_candidates(
+    state: PartitionState, live: Live, replaced: Collection[int], rules: Rules
+) -> list[BrokerIdentity]:
+    """Return the live replicas, best candidate first.
+
+    A replaced log may be empty, so any other log is preferable, however old. A replica that is being added has a partial
+    log at best. It is not a candidate while an original replica may return, because without the reassignment the partition
+    would have waited for that replica and lost nothing.
+    """
+    suspect = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
+    awaited = any(
+        broker_id not in live and broker_id not in state.adding and broker_id not in suspect
+        for broker_id in state.replicas
+    )
+    return sorted(
+        (live[b] for b in state.replicas if b in live and not (awaited and b in state.adding)),
+        key=lambda broker: (broker.broker_id in state.adding, broker.broker_id in suspect, broker.draining),
+    )
+
+
+def _with_sole_leader(
+    state: PartitionState, broker: BrokerIdentity, rules: Rules, *, tierable: bool
+) -> PartitionState:
+    # Clear the ELR, because the other logs may diverge from the one that is now authoritative.
+    recovering = state.recovering or tierable
+    return _led_by(replace(state, isr=(_ref(broker),), elr=(), recovering=recovering), broker, rules)
+
+
+def _led_by(
+    state: PartitionState, broker: BrokerIdentity, rules: Rules, *, like: PartitionState | None = None
+) -> PartitionState:
+    """Return `state` led by `broker`, as one change of `like` (default: of `state`)."""
+    old = like if like is not None else state
+    new_epoch = rules.needs_new_epoch(old, broker.broker_id, broker.incarnation)
+    return replace(
+        state,
+        leader=broker.broker_id,
+        leader_incarnation=broker.incarnation,
+        leader_epoch=old.leader_epoch + (1 if new_epoch else 0),
+        partition_epoch=old.partition_epoch + 1,
+    )
+
+
+def target_of(state: PartitionState) -> tuple[int, ...]:
+    """Return the replicas that the partition will have once all requested reassignments are complete."""
+    return state.target or _moving_to(state)
+
+
+def _moving_to(state: PartitionState) -> tuple[int, ...]:
+    if not state.removing:
+        return state.replicas
+    return tuple(broker_id for broker_id in state.replicas if broker_id not in state.removing)
+
+
+def is_moving(state: PartitionState) -> bool:
+    """Whether a reassignment has begun and is not done."""
+    return bool(state.adding or state.removing)
+
+
+def is_reassigning(state: PartitionState) -> bool:
+    """Whether a reassignment is in progress or queued."""
+    return bool(state.adding or state.removing or state.target)
+
+
+def request_reassignment(state: PartitionState, target: Sequence[int]) -> PartitionState:
+    """Queue a reassignment to `target`, which the controller starts later.
+
+    The target applies immediately (`start_reassignment`) if no data must be copied or the partition is already moving.
+    Raises ValueError if the target is empty or lists a broker twice.
+    """
+    if is_moving(state) or set(target).issubset(state.replicas) or len(set(target)) != len(target):
+        return start_reassignment(state, target)
+    if state.target == tuple(target):
+        return state
+    return replace(state, target=tuple(target), partition_epoch=state.partition_epoch + 1)
+
+
+def begin_reassignment(state: PartitionState) -> PartitionState:
+    """Start the queued reassignment. Return the same state if there is none."""
+    return start_reassignment(state, state.target) if state.target else state
+
+
+def start_reassignment(state: PartitionState, target: Sequence[int]) -> PartitionState:
+    """Start moving to `target`, replacing any reassignment in progress.
+
+    Old replicas stay until the new ones are in sync. A replica that an earlier reassignment was adding is dropped
+    immediately if the new target omits it, unless it is already in the ISR or ELR. Raises ValueError if the target is empty
+    or lists a broker twice.
+    """
+    if not target or len(set(target)) != len(target):
+        raise ValueError(f"a partition needs replicas on different brokers, not {list(target)}")
+    needed = {ref.broker_id for ref in (*state.isr, *state.elr)} | {state.leader}
+    old = [broker_id for broker_id in state.replicas if broker_id not in state.adding or broker_id in needed]
+    adding = tuple(
+        broker_id for broker_id in target if broker_id not in state.replicas or broker_id in state.adding
+    )
+    removing = tuple(broker_id for broker_id in old if broker_id not in target)
+    replicas = (*target, *removing)
+    if (replicas, adding, removing, ()) == (state.replicas, state.adding, state.removing, state.target):
+        return state
+    previous = original_replicas(state)
+    is_implied = not (adding or removing) or previous == tuple(b for b in replicas if b not in adding)
+    return replace(
+        state,
+        replicas=replicas,
+        # Keep replica order, so that equal sets give equal states.
+        isr=tuple(sorted(state.isr, key=lambda ref: replicas.index(ref.broker_id))),
+        elr=tuple(sorted(state.elr, key=lambda ref: replicas.index(ref.broker_id))),
+        adding=adding,
+        removing=removing,
+        target=(),
+        previous=() if is_implied else previous,
+        partition_epoch=state.partition_epoch + 1,
+    )
+
+
+def cancel_reassignment(state: PartitionState) -> PartitionState:
+    """Return to the original replicas, with the original preferred leader.
+
+    Added replicas that are already in sync are removed through the usual reassignment steps.
+    """
+    if state.target:
+        return replace(state, target=(), partition_epoch=state.partition_epoch + 1)
+    return start_reassignment(state, original_replicas(state))
+
+
+def original_replicas(state: PartitionState) -> tuple[int, ...]:
+    """Return the replicas from before the current reassignment, in their order of preference at that time."""
+    recorded = tuple(b for b in state.previous if b in state.replicas) if is_moving(state) else ()
+    return recorded or tuple(b for b in state.replicas if b not in state.adding)
+
+
+def override_factor(state: PartitionState, factor: int) -> PartitionState:
+    """Exempt a partition from its Topic's `spec.replicas` while that is `factor`. A factor of 0 ends the exemption."""
+    if state.overrides_factor == factor:
+        return state
+    return replace(state, overrides_factor=factor, partition_epoch=state.partition_epoch + 1)
+
+
+def required_factor(state: PartitionState, factor: int | None) -> int | None:
+    """Return the number of replicas that a topic's `factor` requires of a partition, or None if it may keep its own."""
+    return None if state.overrides_factor == factor else factor
+
+
+def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> bool:
+    """Whether all added replicas, and all other running replicas of the target, are in sync.
+
+    Until then the old replicas may be the only copies besides a new one. Target brokers that are down or draining are not
+    awaited, as long as the target meets the minimum ISR, capped at its size. Dropping the old replicas therefore never
+    makes a writable partition unwritable.
+    """
+    target = _moving_to(state)
+    in_sync = {ref.broker_id for ref in state.isr if rules.generation_matches(ref, live)}
+    running = {broker_id for broker_id in target if broker_id in live and not live[broker_id].draining}
+    enough = max(1, min(min_isr, len(target)))
+    return in_sync.issuperset(running.union(state.adding)) and len(in_sync.intersection(target)) >= enough
+
+
+def advance_reassignment(
+    state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES
+) -> PartitionState:
+    """Take the next step of a reassignment if possible. Call this again after every change.
+
+    The steps are to wait for `may_drop_old_replicas`, move leadership into the target, and drop the old replicas.
+    """
+    if not is_moving(state) or state.leader == NO_LEADER:
+        return state
+    if not may_drop_old_replicas(state, live=live, min_isr=min_isr, rules=rules):
+        return state
+    target = _moving_to(state)
+    if state.leader in target:
+        if not has_valid_leader(state, live, rules):
+            return state
+        remaining = [ref for ref in state.isr if ref.broker_id in target]
+        dropped = replace(state, replicas=target, adding=(), removing=(), previous=())
+        settled = with_isr(dropped, remaining, min_isr=min_isr, rules=rules)
+        return replace(settled, partition_epoch=state.partition_epoch + 1)
+    # Treat the old replicas as draining, so that the election moves leadership into the target.
+    leaving = {
+        broker_id: broker._replace(draining=True) if broker_id in state.removing else broker
+        for broker_id, broker in live.items()
+    }
+    return elect(state, live=leaving, min_isr=min_isr, rules=rules).state
+
+
+def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
+    """Remove a deleted topic's replicas from `leaving` brokers. Return the same state if too few would remain in sync.
+
+    Brokers before format version 5 cannot replicate a deleted topic, so its replicas are dropped instead of moved. They are
+    replaced if the topic is undeleted.
+    """
+    staying = tuple(broker_id for broker_id in state.replicas if broker_id not in leaving)
+    in_sync = [ref for ref in state.isr if ref.broker_id in staying]
+    if len(staying) == len(state.replicas) or len(in_sync) < max(1, min(min_isr, len(staying))):
+        return state
+    led = state if state.leader in staying else depose(state)
+    return replace(
+        led,
+        replicas=staying,
+        isr=tuple(in_sync),
+        elr=tuple(ref for ref in state.elr if ref.broker_id in staying),
+        adding=tuple(broker_id for broker_id in state.adding if broker_id in staying),
+        removing=tuple(broker_id for broker_id in state.removing if broker_id in staying),
+        target=(),
+        partition_epoch=state.partition_epoch + 1,
+    )
+
+
+def change_config(ps: PartitionSet, config: dict[str, str], *, rules: Rules = RULES) -> PartitionSet:
+    """Return the slice with a new effective config.
+
+    If the ISR meets a lowered `min.insync.replicas`, the same write clears the ELR. That is necessary because the leader
+    may advance the high watermark past former members as soon as it sees the lower minimum. Raises ValueError if the
+    setting is not a number.
+    """
+    if config == ps.config:
+        return ps
+    changed = replace(ps, config=dict(config), topic_epoch=ps.topic_epoch + 1)
+    partitions = tuple(
+        # Raising the minimum adds no ELR members, because replicas that left earlier may lack acknowledged records.
+        with_isr(state, state.isr, min_isr=changed.min_insync_replicas, rules=rules)
+        for state in ps.partitions
+    )
+    return replace(changed, partitions=partitions)
+
+
+def mark_deleting(ps: PartitionSet, since: str) -> PartitionSet:
+    """Hide the topic from clients; `since` (RFC 3339) starts its grace period."""
+    if ps.deleting:
+        return ps
+    return replace(ps, deleting=True, deleting_since=since, topic_epoch=ps.topic_epoch + 1)
+
+
+def unmark_deleting(ps: PartitionSet) -> PartitionSet:
+    """Undelete a topic within its grace period."""
+    if not ps.deleting:
+        return ps
+    return replace(ps, deleting=False, deleting_since=None, topic_epoch=ps.topic_epoch + 1)
+
+
+def add_partitions(ps: PartitionSet, states: Sequence[PartitionState]) -> PartitionSet:
+    """Append new partitions. Raises ValueError if the slice would exceed `SLICE_SIZE`."""
+    if len(ps.partitions) + len(states) > SLICE_SIZE:
+        raise ValueError(f"{ps.name} has {len(ps.partitions)} partitions; a slice takes {SLICE_SIZE}")
+    if not states:
+        return ps
+    return replace(ps, partitions=(*ps.partitions, *states), topic_epoch=ps.topic_epoch + 1)

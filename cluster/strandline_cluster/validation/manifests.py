@@ -1,0 +1,472 @@
+"""Loads, validates and defaults manifests from files and directories, and reports each problem with its file and line.
+
+A file that the user names must be a manifest. A directory may contain other files, which are skipped and reported.
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from strandline_cluster.model import API_VERSION, GROUP, NAMESPACE, is_object_name
+from strandline_cluster.validation.config_rules import config_problems
+from strandline_cluster.validation.schema import (
+    USER_KINDS,
+    ManifestError,
+    Problem,
+    apply_defaults,
+    definitions,
+    did_you_mean,
+    duplicate_items,
+    rule_problems,
+    schema_problems,
+    unknown_fields,
+    visible,
+)
+from strandline_cluster.yaml_text import TextError, decode, load_documents
+
+MANIFEST_SUFFIXES: Final = (".yaml", ".yml", ".json")
+MAX_FILE_BYTES: Final = 32 * 2**20
+MAX_FILES: Final = 50_000
+MAX_ENTRIES: Final = 500_000
+"""Maximum number of directory entries to visit, in case the user named the wrong directory."""
+_LONG_BYTES: Final = 2**20
+"""Larger files in a directory are parsed only if they mention the API group, because they may be data files."""
+_NEAR_GROUP: Final = 0.8
+_QUOTE_ADVICE: Final = 'put it in quotes: "'
+
+_METADATA_FIELDS = (
+    "name", "generateName", "namespace", "labels", "annotations", "finalizers", "ownerReferences", "uid",
+    "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds",
+    "managedFields", "selfLink",
+)  # fmt: skip
+_KINDS: Final = f"{', '.join(USER_KINDS[:-1])} or {USER_KINDS[-1]}"
+# Kafka's rule for topic names.
+_KAFKA_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
+
+Signature = tuple[int, int, int]
+
+
+class ManifestKey(NamedTuple):
+    """Identifies the object that a manifest declares. `namespace` is empty for an object in its Cluster's namespace."""
+
+    kind: str
+    name: str
+    namespace: str = ""
+
+    @property
+    def path(self) -> str:
+        """The name for messages, after `<namespace>/` if there is a namespace."""
+        return f"{self.namespace}/{self.name}" if self.namespace else self.name
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.path}"
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """A valid manifest with defaults applied, and its source file.
+
+    `given` has the spec fields that the manifest sets explicitly.
+    """
+
+    file: str
+    object: dict[str, Any]
+    given: frozenset[str] = frozenset()
+
+    @property
+    def key(self) -> ManifestKey:
+        """The object that the manifest declares."""
+        metadata, reference = self.object["metadata"], self.object["spec"].get("clusterRef") or {}
+        namespace = metadata.get("namespace")
+        is_foreign = namespace and reference.get("namespace", namespace) != namespace
+        return ManifestKey(self.object["kind"], metadata["name"], namespace if is_foreign else "")
+
+
+@dataclass(slots=True)
+class FolderContent:
+    """The result of loading files: valid documents, problems, and a message for each skipped item."""
+
+    documents: list[Document] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    foreign: list[str] = field(default_factory=list)
+    unclear: set[str] = field(default_factory=set)
+    """Files without any Kubernetes object. An editor may be in the middle of writing them."""
+    namespaces: dict[str, dict[str, str]] = field(default_factory=dict)
+    """The labels of Namespace manifests, by name."""
+    _declared: dict[ManifestKey, Document] = field(default_factory=dict)
+
+    @property
+    def bad_files(self) -> set[str]:
+        """Files with a problem, whose contents are therefore not fully known."""
+        return {problem.file for problem in self.problems}
+
+    def add(self, other: FolderContent, *, allow_identical: bool = False) -> None:
+        """Merge the content of another file or directory.
+
+        A second declaration of an object is a problem. With `allow_identical`, identical declarations are allowed.
+        """
+        for document in other.documents:
+            first = self._declared.setdefault(document.key, document)
+            if first is not document:
+                if allow_identical and first.object == document.object:
+                    continue
+                why = f"is declared in {first.file} too; keep one of them"
+                self.problems.append(Problem(why, "", str(document.key), document.file))
+                continue
+            self.documents.append(document)
+        self.problems += other.problems
+        self.foreign += other.foreign
+        self.namespaces |= other.namespaces
+        self.unclear |= other.unclear
+
+    def skipped(self, limit: int = 20) -> Iterator[str]:
+        """Yield a message for each of the first `limit` skipped items, and then the number of the others."""
+        for line in self.foreign[:limit]:
+            yield visible(f"skipped {line}")
+        if len(self.foreign) > limit:
+            yield f"skipped {len(self.foreign) - limit} more that are not strandline.io objects"
+
+
+def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return a user's manifest with defaults applied. Raises ManifestError with every problem found.
+
+    `old` is the stored object that the manifest would replace: with it, transition rules are checked too. Neither
+    argument is changed. `status` is dropped, as the API server does for kinds with a status subresource.
+    """
+    name = _object_name(manifest)
+    problems = list(_envelope_problems(manifest))
+    if problems:
+        raise ManifestError([problem.of(name) for problem in problems])
+    kind = manifest["kind"]
+    schema = definitions()[kind].schema
+    problems += unknown_fields(manifest, schema)
+    plain = {key: value for key, value in manifest.items() if key != "status"}
+    result: dict[str, Any] = apply_defaults(plain, schema)
+    if kind == "Topic" and isinstance(spec := result.get("spec"), dict) and spec.get("replicas") is None:
+        # An empty value means unset, as it does for fields with a default.
+        result["spec"] = {key: value for key, value in spec.items() if key != "replicas"}
+    problems += schema_problems(kind, result)
+    problems += duplicate_items(result, schema)
+    if not problems:
+        previous = () if old is None else (apply_defaults(dict(old), schema),)
+        problems += config_problems(kind, result["spec"], old["spec"] if old is not None else None)
+        reported_fields = {problem.field for problem in problems}
+        problems += [p for p in rule_problems(result, schema, *previous) if p.field not in reported_fields]
+    if problems:
+        raise ManifestError([problem.of(name) for problem in dict.fromkeys(problems)])
+    return result
+
+
+def _object_name(manifest: Any) -> str:
+    if not isinstance(manifest, dict):
+        return ""
+    metadata = manifest.get("metadata")
+    name = metadata.get("name") if isinstance(metadata, dict) else None
+    return f"{manifest.get('kind', 'object')} {name or '(unnamed)'}"
+
+
+def _envelope_problems(manifest: Any) -> Iterator[Problem]:
+    if not isinstance(manifest, dict) or not manifest.keys() & {"apiVersion", "kind"}:
+        yield Problem("is not a Kubernetes object; it needs apiVersion, kind, metadata and spec")
+        return
+    if manifest.get("apiVersion") is None:
+        yield Problem(f"missing; add apiVersion: {API_VERSION}", "apiVersion")
+    elif manifest["apiVersion"] != API_VERSION:
+        yield Problem(f'"{manifest["apiVersion"]}" is not served; use {API_VERSION}', "apiVersion")
+    kind = str(manifest.get("kind"))
+    if manifest.get("kind") is None:
+        yield Problem(f"missing; add kind: {_KINDS}", "kind")
+    elif kind not in definitions():
+        yield Problem(f'"{kind}" is unknown{did_you_mean(kind, USER_KINDS)}; use {_KINDS}', "kind")
+    elif kind not in USER_KINDS:
+        yield Problem(f"{kind} is internal to the operator; declare a {_KINDS} instead", "kind")
+    yield from _metadata_problems(manifest.get("metadata"), kind)
+
+
+def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
+    """Yield an invalid name, unknown fields, and labels or annotations that are not strings."""
+    if not isinstance(metadata, dict):
+        yield Problem("missing; add metadata.name", "metadata")
+        return
+    name = metadata.get("name")
+    if name is None or name == "":
+        yield Problem("missing; give the object a name", "metadata.name")
+    elif not isinstance(name, str):
+        yield Problem(f"is not text but {_as_yaml(name)}; put it in quotes", "metadata.name")
+    elif not is_object_name(name):
+        hint = ""
+        if kind == "Topic" and _KAFKA_NAME.fullmatch(name):
+            allowed = re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-") or "my-topic"
+            hint = f'; for a topic of this name use "{allowed}" here and topicName: {name} in spec'
+        yield Problem(
+            f'"{name}" is not a Kubernetes name: lower-case letters, digits, "-" and ".", beginning and ending with a '
+            f"letter or digit{hint}",
+            "metadata.name",
+        )
+    for key in metadata:
+        if key not in _METADATA_FIELDS:
+            yield Problem(f"unknown field{did_you_mean(str(key), _METADATA_FIELDS)}", f"metadata.{key}")
+    for mapping in ("labels", "annotations"):
+        values = metadata.get(mapping) or {}
+        if not isinstance(values, dict):
+            yield Problem("must be a mapping of strings", f"metadata.{mapping}")
+            continue
+        for key, value in values.items():
+            if not isinstance(value, str):
+                typed = "" if value is None else str(value).lower() if isinstance(value, bool) else value
+                yield Problem(f'must be a string; put it in quotes: "{typed}"', f"metadata.{mapping}[{key}]")
+
+
+def _as_yaml(value: Any) -> str:
+    """Describe how YAML interpreted an unquoted value."""
+    if isinstance(value, bool):
+        return f"{str(value).lower()} (as yes, no, on and off are, too)"
+    return f"the number {value}" if isinstance(value, int | float) else "a list or a mapping"
+
+
+def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> FolderContent:
+    """Parse and validate every document of a YAML or JSON text. Invalid content is returned as problems.
+
+    `in_folder` means that the file was found in a directory, so it need not be a manifest.
+    """
+    content = FolderContent()
+    raw = data.encode() if isinstance(data, str) else data
+    # Removing NUL bytes also finds the group name in UTF-16.
+    mentions_group = GROUP.encode() in raw.replace(b"\0", b"")
+    if in_folder and not mentions_group and len(raw) > _LONG_BYTES:
+        content.foreign.append(f"{file}: too large for a manifest, and does not name {GROUP}")
+        return content
+    if len(raw) > MAX_FILE_BYTES:
+        content.problems.append(Problem(f"is larger than {MAX_FILE_BYTES >> 20} MiB; split it", file=file))
+        return content
+    try:
+        text = decode(raw)
+        documents = load_documents(text)
+    except TextError as error:
+        if in_folder and not mentions_group:
+            content.foreign.append(f"{file}: not a manifest ({error})")
+            content.unclear.add(file)
+        else:
+            content.problems.append(Problem(str(error), file=file))
+        return content
+    line_finder = _LineFinder(text)
+    for number, manifest in enumerate(documents):
+        items = (
+            manifest.get("items") if isinstance(manifest, dict) and manifest.get("kind") == "List" else None
+        )
+        if isinstance(items, list):
+            for index, item in enumerate(items):
+                _load_one(item, file, content, line_finder, (number, f"items[{index}]"), in_folder=in_folder)
+        elif manifest is not None:
+            _load_one(manifest, file, content, line_finder, (number, ""), in_folder=in_folder)
+    if not (content.documents or content.problems or content.foreign or content.namespaces):
+        content.unclear.add(file)
+    return content
+
+
+def _load_one(
+    manifest: Any,
+    file: str,
+    content: FolderContent,
+    line_finder: _LineFinder,
+    where: tuple[int, str],
+    *,
+    in_folder: bool,
+) -> None:
+    version = str(manifest.get("apiVersion") or "") if isinstance(manifest, dict) else ""
+    kind = manifest.get("kind") if isinstance(manifest, dict) else None
+    if not version and in_folder and kind not in USER_KINDS:
+        content.foreign.append(f"{file}: not a Kubernetes object")
+        content.unclear.add(file)
+        return
+    if (version, kind) == ("v1", NAMESPACE) and not any(
+        _metadata_problems(manifest.get("metadata"), NAMESPACE)
+    ):
+        labels = content.namespaces[manifest["metadata"]["name"]] = manifest["metadata"].get("labels") or {}
+        if labels:  # They select tenants.
+            return
+    if version and not _is_our_group(version, kind):
+        content.foreign.append(f"{file}: {kind} ({version}) is not a {GROUP} object")
+        return
+    try:
+        valid = validate(manifest)
+        given = frozenset(key for key, value in (manifest.get("spec") or {}).items() if value is not None)
+        content.documents.append(Document(file, valid, given))
+    except ManifestError as error:
+        number, prefix = where
+        for problem in error.problems:
+            line, typed = line_finder.find(number, f"{prefix}.{problem.field}")
+            # YAML has turned `no` into false and `010` into 8, but the quotes belong around what the user typed.
+            start, advice, _ = problem.message.partition(_QUOTE_ADVICE)
+            message = f'{start}{advice}{typed}"' if advice and typed is not None else problem.message
+            content.problems.append(replace(problem, message=message, file=file, line=line))
+
+
+def _is_our_group(version: str, kind: object) -> bool:
+    """Return whether an apiVersion has Strandline's group or, for a Strandline kind, a misspelled or missing group."""
+    group, slash, _ = version.lower().partition("/")
+    if group == GROUP or kind not in USER_KINDS:
+        return group == GROUP
+    return not slash or difflib.SequenceMatcher(None, group, GROUP).ratio() >= _NEAR_GROUP
+
+
+class _LineFinder:
+    """Finds the line numbers of fields for error messages. The text is parsed again on first use."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._documents: list[Any] | None = None
+
+    def find(self, document: int, path: str) -> tuple[int, str | None]:
+        """Return the line of a field such as `spec.config[retention.ms]`, and its text if it is a scalar.
+
+        The line of a missing field is that of its closest ancestor, or 0 if it is unknown.
+        """
+        import yaml
+
+        if self._documents is None:
+            try:
+                loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+                self._documents = list(yaml.compose_all(self._text, loader))
+            except yaml.YAMLError:  # Some valid JSON is not valid YAML.
+                self._documents = []
+        if document >= len(self._documents):
+            return 0, None
+        node, rest = self._documents[document], path
+        line: int = node.start_mark.line + 1
+        while rest := rest.removeprefix("."):
+            if isinstance(node, yaml.MappingNode):
+                fields = [(key.value, key, value) for key, value in node.value if isinstance(key.value, str)]
+            elif isinstance(node, yaml.SequenceNode):
+                fields = [(str(index), item, item) for index, item in enumerate(node.value)]
+            else:
+                break
+            for name, key, value in fields:
+                after = rest.removeprefix(f"[{name}]") if rest[0] == "[" else rest.removeprefix(name)
+                if after != rest and after[:1] in ("", ".", "["):
+                    node, rest, line = value, after, key.start_mark.line + 1
+                    break
+            else:
+                break
+        return line, node.value if isinstance(node, yaml.ScalarNode) and not rest else None
+
+
+FileCache = dict[Path, tuple[Signature, FolderContent]]
+
+
+def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
+    """Load a manifest file, or all manifests under a directory in path order. Hidden files are skipped.
+
+    If two documents declare the same object, the problem is reported for the later one. `known` caches results between
+    calls, so that only changed files are read again. Raises FileNotFoundError.
+    """
+    content = FolderContent()
+    try:
+        files = manifest_files(path)
+    except ManifestError as error:
+        content.problems += error.problems
+        return content
+    in_folder = path.is_dir()
+    before = dict(known or {})
+    if known is not None:
+        known.clear()
+    for file in files:
+        name = str(file.relative_to(path)) if in_folder else str(path)
+        try:
+            status = file.stat()
+            signature = status.st_mtime_ns, status.st_size, status.st_ino
+            seen = before.get(file)
+            found = seen[1] if seen and seen[0] == signature else _load_file(file, name, in_folder=in_folder)
+            if known is not None:
+                known[file] = signature, found
+        except OSError as error:
+            found = FolderContent(problems=[Problem(f"cannot be read: {error.strerror}", file=name)])
+        content.add(found)
+    return content
+
+
+def _load_file(file: Path, name: str, *, in_folder: bool) -> FolderContent:
+    with file.open("rb") as opened:
+        data = opened.read(MAX_FILE_BYTES + 1)
+    return load_text(data, name, in_folder=in_folder)
+
+
+def manifest_files(path: Path) -> list[Path]:
+    """Return the sorted manifest files at or under `path`. Symlinks are followed, and each target is visited once.
+
+    Raises FileNotFoundError, or ManifestError for a directory that is unreadable or too large.
+    """
+    if not path.is_dir():
+        if path.exists():
+            return [path]
+        raise FileNotFoundError(f"{path}: no such file or directory")
+    files: dict[tuple[int, int], Path] = {}
+    waiting = [path]
+    links: list[Path] = []  # Visited last, so that a directory is reported under its real name.
+    visited: set[tuple[int, int]] = set()
+    entries = 0
+    while waiting or links:
+        folder = waiting.pop() if waiting else links.pop()
+        try:
+            status = folder.stat()
+            if (status.st_dev, status.st_ino) in visited:
+                continue
+            visited.add((status.st_dev, status.st_ino))
+            with os.scandir(folder) as listing:
+                for entry in listing:
+                    entries += 1
+                    if entries > MAX_ENTRIES or len(files) > MAX_FILES:
+                        raise ManifestError([_too_many(path)])
+                    if entry.name.startswith("."):
+                        continue
+                    if _is_folder(entry):
+                        (links if entry.is_symlink() else waiting).append(Path(entry))
+                    elif Path(entry.name).suffix.lower() in MANIFEST_SUFFIXES:
+                        _add_file(files, entry)
+        except OSError as error:
+            name = str(folder.relative_to(path)) if folder != path else str(path)
+            raise ManifestError([Problem(f"cannot be read: {error.strerror}", file=name)]) from None
+    return sorted(files.values())
+
+
+def _is_folder(entry: os.DirEntry[str]) -> bool:
+    try:
+        return entry.is_dir()
+    except OSError:
+        return False  # A symlink loop.
+
+
+def _add_file(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> None:
+    """Add a file unless it is already listed under another name. A dangling symlink is kept, so that it is reported."""
+    try:
+        status = entry.stat()
+        identity = status.st_dev, status.st_ino
+    except OSError:
+        identity = -1, entry.inode()
+    other = files.get(identity)
+    if (identity[0] == -1 or entry.is_file()) and (
+        other is None or (other.is_symlink() and not entry.is_symlink())
+    ):
+        files[identity] = Path(entry)
+
+
+def _too_many(path: Path) -> Problem:
+    return Problem(
+        f"contains more than {MAX_FILES} manifests or {MAX_ENTRIES} files; check the path, or pass its "
+        "subdirectories separately",
+        file=str(path),
+    )
+
+
+def combined(contents: Iterable[FolderContent]) -> FolderContent:
+    """Merge the contents of files and directories, which may overlap."""
+    content = FolderContent()
+    for part in contents:
+        content.add(part, allow_identical=True)
+    return content

@@ -1,0 +1,428 @@
+"""Validates an object against the CustomResourceDefinitions in `crds/`, as the API server does.
+
+The order is the same: prune nulls that have a default, apply defaults, then validate. One difference is deliberate: the
+API server drops unknown fields, but this module rejects them, as kubectl does.
+
+The CEL rules (`x-kubernetes-validations`) run last. A rule that mentions `oldSelf` is a transition rule. It runs only
+if the old object has a corresponding value, which is defined for objects, maps and lists of type `map`. With
+`optionalOldSelf` it always runs. An evaluation error rejects the object, as in Kubernetes.
+
+Source: k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+import unicodedata
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from strandline_cluster.model import API_VERSION, GROUP, KINDS
+from strandline_cluster.validation.quantity import parse_quantity
+
+Schema = Mapping[str, Any]
+_TYPE_NAMES = {
+    "string": "a string",
+    "integer": "a whole number",
+    "number": "a number",
+    "boolean": "true or false",
+    "object": "a mapping",
+    "array": "a list",
+}
+_INT_OR_STRING = ["integer", "string"]
+# Keywords that mean the same in a structural schema and in JSON Schema.
+_SHARED_KEYWORDS = (
+    "type", "enum", "pattern", "required",
+    "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties",
+)  # fmt: skip
+
+# What the CEL library raises for a failed evaluation: a missing key, a wrong type, a number that does not parse.
+EVALUATION_ERRORS = (RuntimeError, ValueError, TypeError, LookupError, ArithmeticError)
+_OLD_SELF = re.compile(r"\boldSelf\b")
+_ABSENT: Any = object()
+
+# The kinds that users write. The other kinds are internal.
+USER_KINDS = tuple(kind for kind, info in KINDS.items() if info.declared)
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A validation error in a manifest. `message` includes the next step."""
+
+    message: str
+    field: str = ""
+    object_name: str = ""
+    file: str = ""
+    line: int = 0
+
+    def __str__(self) -> str:
+        line = f"line {self.line}" if self.line else ""
+        text = ": ".join(
+            part for part in (self.file, line, self.object_name, self.field, self.message) if part
+        )
+        return visible(text)
+
+    def of(self, object_name: str) -> Problem:
+        """Return the problem with the object it belongs to."""
+        return replace(self, object_name=object_name)
+
+    def at(self, file: str) -> Problem:
+        """Return the problem with the file it was found in."""
+        return replace(self, file=file)
+
+
+def visible(text: str) -> str:
+    """Escape invisible characters and terminal control characters."""
+    return "".join(c if c.isprintable() or c == "\n" else c.encode("unicode_escape").decode() for c in text)
+
+
+class ManifestError(ValueError):
+    """A manifest was rejected. `problems` lists every reason and is never empty."""
+
+    def __init__(self, problems: Sequence[Problem]) -> None:
+        assert problems, "an error without a problem explains nothing"
+        self.problems = tuple(problems)
+        super().__init__("\n".join(str(problem) for problem in self.problems))
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Return ` (did you mean "x"?)` for the known word nearest to `word`, else an empty string."""
+    by_lower = {candidate.lower(): candidate for candidate in known}
+    # NFKC maps full-width letters to ASCII.
+    near = difflib.get_close_matches(unicodedata.normalize("NFKC", word).lower(), by_lower, n=1, cutoff=0.6)
+    return f' (did you mean "{by_lower[near[0]]}"?)' if near else ""
+
+
+def child_path(parent: str, key: str | int) -> str:
+    """Return the path of a child field as Kubernetes writes it: `spec.config[retention.ms]`, `spec.listeners[0]`."""
+    if isinstance(key, int):
+        return f"{parent}[{key}]"
+    if not key.replace("_", "").replace("-", "").isalnum():
+        return f"{parent}[{key}]"
+    return f"{parent}.{key}" if parent else key
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """A CustomResourceDefinition, with the structural schema and printer columns of its served version."""
+
+    kind: str
+    plural: str
+    schema: dict[str, Any]
+    has_status: bool
+    columns: tuple[dict[str, Any], ...]
+    """The columns that `kubectl get` prints after the name (`additionalPrinterColumns`)."""
+
+
+def definitions_directory() -> Path:
+    """Return the directory with the CRDs. Raises FileNotFoundError if the installation lacks them."""
+    package = Path(__file__).resolve().parent.parent
+    for candidate in (package / "crds", package.parent.parent / "crds"):
+        if (candidate / "topics.yaml").is_file():
+            return candidate
+    raise FileNotFoundError(
+        f"the CustomResourceDefinitions are missing from the installation at {package}; reinstall strandline"
+    )
+
+
+def parse_definition(document: dict[str, Any]) -> Definition:
+    """Return the definition of a parsed CRD. Raises KeyError or StopIteration if it is not a Strandline CRD."""
+    spec = document["spec"]
+    version = next(v for v in spec["versions"] if f"{GROUP}/{v['name']}" == API_VERSION)
+    return Definition(
+        kind=spec["names"]["kind"],
+        plural=spec["names"]["plural"],
+        schema=version["schema"]["openAPIV3Schema"],
+        has_status="status" in version.get("subresources", {}),
+        columns=tuple(version.get("additionalPrinterColumns", ())),
+    )
+
+
+@cache
+def definitions() -> dict[str, Definition]:
+    """Return the definitions by kind; read once per process."""
+    import yaml
+
+    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+    found: dict[str, Definition] = {}
+    for path in sorted(definitions_directory().glob("*.yaml")):
+        # A safe loader either way; the C one is ten times as fast.
+        definition = parse_definition(yaml.load(path.read_bytes(), Loader=loader))  # noqa: S506
+        found[definition.kind] = definition
+    return found
+
+
+def apply_defaults(value: Any, schema: Schema) -> Any:
+    """Return `value` with the schema's defaults filled in; the argument is not changed."""
+    if isinstance(value, dict) and schema.get("type") == "object":
+        return _object_with_defaults(value, schema)
+    if isinstance(value, list) and "items" in schema:
+        return [apply_defaults(item, schema["items"]) for item in value]
+    return value
+
+
+def _object_with_defaults(value: dict[str, Any], schema: Schema) -> dict[str, Any]:
+    properties: Schema = schema.get("properties", {})
+    extra = schema.get("additionalProperties")
+    result: dict[str, Any] = {}
+    for key, item in value.items():
+        if key in properties:
+            if item is None and "default" in properties[key]:
+                continue
+            result[key] = apply_defaults(item, properties[key])
+        else:
+            result[key] = apply_defaults(item, extra) if isinstance(extra, Mapping) else item
+    for key, child in properties.items():
+        if key not in result and "default" in child:
+            result[key] = apply_defaults(child["default"], child)
+    return result
+
+
+def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Problem]:
+    """Yield a problem for every field that the schema does not have."""
+    if isinstance(value, dict):
+        properties: Schema = schema.get("properties", {})
+        extra = schema.get("additionalProperties")
+        # The API server defines `metadata`. The CRD's schema only restricts the name.
+        if path == "metadata" or (not properties and extra is None):
+            return
+        for key, item in value.items():
+            field = child_path(path, str(key))
+            if key in properties:
+                yield from unknown_fields(item, properties[key], field)
+            elif isinstance(extra, Mapping):
+                yield from unknown_fields(item, extra, field)
+            elif extra is None and not schema.get("x-kubernetes-preserve-unknown-fields"):
+                yield Problem(f"unknown field{_field_hint(str(key), properties, path)}", field)
+    elif isinstance(value, list) and "items" in schema:
+        for index, item in enumerate(value):
+            yield from unknown_fields(item, schema["items"], child_path(path, index))
+
+
+def _field_hint(key: str, properties: Schema, path: str) -> str:
+    """Return advice for an unknown field. Wrong indentation is likelier than a similar name."""
+    parents = [
+        name for name, child in properties.items() if name != "status" and key in child.get("properties", {})
+    ]
+    if re.fullmatch(r"[a-z]+(\.[a-z]+)+", key) and "config" in properties:
+        parents = ["config"]
+    if len(parents) == 1:
+        return f"; indent it under {child_path(path, parents[0])}"
+    return did_you_mean(key, properties) or f"; known fields: {', '.join(sorted(properties))}"
+
+
+def to_json_schema(schema: Schema) -> dict[str, Any]:
+    """Translate a structural schema to plain JSON Schema; extensions that need code (CEL, list types) are left out."""
+    result: dict[str, Any] = {key: schema[key] for key in _SHARED_KEYWORDS if key in schema}
+    if "pattern" in schema and "description" in schema:
+        result["description"] = schema["description"]  # Included in the error message.
+    if schema.get("x-kubernetes-int-or-string"):
+        result["type"] = _INT_OR_STRING
+    if schema.get("nullable") and "type" in result:
+        result["type"] = ["null", result["type"]]
+    if "properties" in schema:
+        result["properties"] = {key: to_json_schema(child) for key, child in schema["properties"].items()}
+    if isinstance(schema.get("additionalProperties"), Mapping):
+        result["additionalProperties"] = to_json_schema(schema["additionalProperties"])
+    if "items" in schema:
+        result["items"] = to_json_schema(schema["items"])
+    return result
+
+
+def duplicate_items(value: Any, schema: Schema, path: str = "") -> Iterator[Problem]:
+    """Yield a problem for every item of a `map` list whose keys an earlier item has."""
+    if isinstance(value, dict):
+        for key, child in schema.get("properties", {}).items():
+            if key in value:
+                yield from duplicate_items(value[key], child, child_path(path, key))
+    elif isinstance(value, list) and schema.get("x-kubernetes-list-type") == "map":
+        keys = schema["x-kubernetes-list-map-keys"]
+        seen: set[tuple[str, ...]] = set()
+        for index, item in enumerate(value):
+            identity = tuple(str(item.get(key)) for key in keys) if isinstance(item, dict) else (str(index),)
+            if identity in seen:
+                yield Problem(f"another item has the same {', '.join(keys)}", child_path(path, index))
+            seen.add(identity)
+
+
+@cache
+def _validator(kind: str) -> Any:
+    # jsonschema costs 0.1 s to import, and a start without manifests never needs it.
+    import jsonschema
+
+    return jsonschema.Draft202012Validator(to_json_schema(definitions()[kind].schema))
+
+
+def schema_problems(kind: str, value: Any) -> Iterator[Problem]:
+    """Yield the schema violations in `value`, one problem per field and keyword."""
+    for error in sorted(_validator(kind).iter_errors(value), key=lambda e: [str(p) for p in e.absolute_path]):
+        path = ""
+        for key in error.absolute_path:
+            path = child_path(path, key)
+        yield _explain(error.validator, error.validator_value, error.instance, path, error.schema)
+
+
+def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema) -> Problem:
+    shown = _shown(value)
+    match keyword:
+        case "type":
+            return Problem(_explain_type(expected, value), path)
+        case "required":
+            missing = [name for name in expected if name not in value]
+            # jsonschema reports one error per missing field. They yield identical problems, which `validate` merges.
+            return Problem(f"missing; add {', '.join(child_path(path, name) for name in missing)}", path)
+        case "enum":
+            return Problem(
+                f"{shown} is not one of {', '.join(map(str, expected))}{did_you_mean(str(value), expected)}",
+                path,
+            )
+        case "minimum":
+            return Problem(f"{shown} is too small; use {expected} or more", path)
+        case "maximum":
+            return Problem(f"{shown} is too large; use {expected} or less", path)
+        case "pattern":
+            return Problem(
+                f"{shown} does not match {expected}. {schema.get('description', '')}".rstrip(), path
+            )
+        case "minLength" | "minItems" | "minProperties":
+            return Problem(f"is too short; at least {expected} needed", path)
+        case "maxLength" | "maxItems" | "maxProperties":
+            return Problem(f"is too long ({len(value)}); at most {expected} allowed", path)
+    raise AssertionError(f"the translation never emits the keyword {keyword}")
+
+
+def _explain_type(expected: Any, value: Any) -> str:
+    wanted = _TYPE_NAMES[expected if isinstance(expected, str) else expected[-1]]
+    if expected in ("string", _INT_OR_STRING) and isinstance(value, (bool, int, float)):
+        text = str(value).lower() if isinstance(value, bool) else str(value)
+        return f'must be a string; put it in quotes: "{text}"'
+    if expected in ("integer", "number") and isinstance(value, str) and value.strip().lstrip("-").isdigit():
+        return f"must be {wanted}; remove the quotes: {value.strip()}"
+    if value is None:
+        return f"must be {wanted}, not empty; give a value or remove the field"
+    return f"must be {wanted}, not {_shown(value)}"
+
+
+def _shown(value: Any) -> str:
+    text = f'"{value}"' if isinstance(value, str) else repr(value)
+    return text if len(text) <= 80 else text[:77] + "..."
+
+
+def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = "") -> Iterator[Problem]:
+    """Yield a problem for every rule of `schema` that `value` breaks, given the object it replaces (if any).
+
+    `value` must already be valid by the schema and defaulted: rules rely on types.
+    """
+    if rules := schema.get("x-kubernetes-validations"):
+        context = _context({"self": value} if old is _ABSENT else {"self": value, "oldSelf": old})
+        for rule in rules:
+            yield from _check(rule, context, path, has_old=old is not _ABSENT)
+    if isinstance(value, dict):
+        old_map = old if isinstance(old, dict) else {}
+        properties: Schema = schema.get("properties", {})
+        extra = schema.get("additionalProperties")
+        for key, item in value.items():
+            child = properties.get(key, extra)
+            if isinstance(child, Mapping):
+                yield from rule_problems(item, child, old_map.get(key, _ABSENT), child_path(path, key))
+    elif isinstance(value, list) and "items" in schema:
+        previous = _correlate(old, schema)
+        for index, item in enumerate(value):
+            old_item = previous.get(_list_key(item, schema), _ABSENT)
+            yield from rule_problems(item, schema["items"], old_item, child_path(path, index))
+
+
+def _correlate(old: Any, schema: Schema) -> dict[tuple[Any, ...], Any]:
+    if not isinstance(old, list) or schema.get("x-kubernetes-list-type") != "map":
+        return {}
+    return {_list_key(item, schema): item for item in old}
+
+
+def _list_key(item: Any, schema: Schema) -> tuple[Any, ...]:
+    return (
+        tuple(item.get(key) for key in schema.get("x-kubernetes-list-map-keys", ()))
+        if isinstance(item, dict)
+        else ()
+    )
+
+
+def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -> Iterator[Problem]:
+    expression = rule["rule"]
+    if rule.get("optionalOldSelf"):
+        expression = with_optional(expression, has_value=has_old)
+    elif not has_old and _OLD_SELF.search(expression):
+        return
+    where = path + rule.get("fieldPath", "")
+    try:
+        holds = _compiled(expression).execute(context)
+    except EVALUATION_ERRORS as error:
+        message = rule.get("message", f"breaks the rule {expression}")
+        yield Problem(f"{error} evaluating rule: {message}", where.lstrip("."))
+        return
+    if holds is not True:
+        yield Problem(rule.get("message", f"breaks the rule {expression}"), where.lstrip("."))
+
+
+@cache
+def with_optional(expression: str, *, has_value: bool) -> str:
+    """Rewrite a rule with `optionalOldSelf`, so that `oldSelf` becomes a CEL optional with or without a value."""
+    return _OLD_SELF.sub("optional.of(oldSelf)" if has_value else "optional.none()", expression)
+
+
+def evaluate(expression: str, bindings: Mapping[str, Any]) -> Any:
+    """Return the value of a CEL expression. Raises EVALUATION_ERRORS, ValueError for syntax."""
+    return _compiled(expression).execute(_context(bindings))
+
+
+def _context(bindings: Mapping[str, Any]) -> Any:
+    import cel
+
+    context = cel.Context(dict(bindings))
+    for name, function in _KUBERNETES_FUNCTIONS.items():
+        context.add_function(name, function)
+    return context
+
+
+@cache
+def _compiled(expression: str) -> Any:
+    # The import takes 0.2 s, and only manifest validation needs it.
+    import cel
+
+    # Kubernetes escapes field names that are reserved words of CEL. This library accepts them as they are.
+    return cel.compile(expression.replace(".__namespace__", ".namespace"))
+
+
+def _quantity(text: str) -> str:
+    parse_quantity(text)
+    return text
+
+
+def _compare(left: str, right: str) -> int:
+    a, b = parse_quantity(left), parse_quantity(right)
+    return (a > b) - (a < b)
+
+
+def _is_quantity(text: str) -> bool:
+    try:
+        parse_quantity(text)
+    except ValueError:
+        return False
+    return True
+
+
+# The functions of the Kubernetes CEL libraries that the CRDs use. Quantities remain strings, because CEL has no exact
+# fractions.
+_KUBERNETES_FUNCTIONS: dict[str, Callable[..., Any]] = {
+    "lowerAscii": str.lower,
+    "replace": str.replace,
+    "substring": lambda text, start, end: text[start:end],
+    "trim": str.strip,
+    "sum": sum,
+    "quantity": _quantity,
+    "isQuantity": _is_quantity,
+    "compareTo": _compare,
+}
