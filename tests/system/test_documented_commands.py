@@ -41,7 +41,7 @@ OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offset
 CANNOT_RUN = {
     "strandline dev ": "runs until it is stopped; this test's cluster is one",
     "strandline console": "runs until it is stopped; test_console.py starts it",
-    "strandline topics copy": "needs the records of an earlier day; tests/cluster/test_topic_copy.py has them",
+    "strandline topics copy": "needs the records of an earlier day; tests/cluster/mirrors/test_topic_copy.py has them",
     "strandline tier flush --namespace": "needs Kubernetes",
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }

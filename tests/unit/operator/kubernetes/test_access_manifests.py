@@ -69,7 +69,7 @@ def test_the_default_audience_names_the_cluster():
 
 
 def test_the_uninstall_steps_delete_the_credentials():
-    pages = "".join(page.read_text() for page in (Path(__file__).parents[3] / "docs").rglob("*.md"))
+    pages = "".join(page.read_text() for page in (Path(__file__).parents[4] / "docs").rglob("*.md"))
     (kinds,) = re.findall(rf"kubectl delete (pvc,\S+) .*--selector {LABEL_CLUSTER}", pages)
     assert "secrets" in kinds.split(",")
     assert LABEL_CLUSTER in credentials_secret(blueprint_with())["metadata"]["labels"]

@@ -45,7 +45,7 @@ from strandline_cluster.validation.schema import (
     unknown_fields,
 )
 
-REPOSITORY = Path(__file__).resolve().parents[3]
+REPOSITORY = Path(__file__).resolve().parents[4]
 KNOWN_KEYWORDS = {
     "type", "format", "description", "default", "enum", "pattern", "required", "properties", "additionalProperties",
     "items", "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "maxProperties",

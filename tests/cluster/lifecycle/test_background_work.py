@@ -16,7 +16,7 @@ from strandline_broker.tasks import Tasks, name_of
 from strandline_broker.wire.apis import ApiKey
 
 BESIDE_TASKS = {"LogCleaner.run"}
-"""Runs until it is told to stop, and outlives whatever fails in it (tests/unit/log/test_cleaner_schedule.py)."""
+"""Runs until it is told to stop, and outlives whatever fails in it (tests/unit/broker/log/test_cleaner_schedule.py)."""
 
 
 class FailingOnce(Tasks):

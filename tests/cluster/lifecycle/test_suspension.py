@@ -19,7 +19,7 @@ from strandline_cluster.suspension import suspension_of
 from strandline_operator.controller import suspension
 from strandline_operator.kopf_app.deletion import delete_cluster
 
-ALERTS = (Path(__file__).resolve().parents[2] / "charts/strandline/files/alerts.yaml").read_text()
+ALERTS = (Path(__file__).resolve().parents[3] / "charts/strandline/files/alerts.yaml").read_text()
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS
 

@@ -20,7 +20,7 @@ from strandline_broker.monitoring.overview import (
 from strandline_operator.controller import status
 from strandline_operator.controller.conditions import Reason
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs" / "operations.md"
+MANUAL = Path(__file__).resolve().parents[4] / "docs" / "operations.md"
 
 
 def condition(kind: str, holds: str, reason: str) -> dict[str, str]:
