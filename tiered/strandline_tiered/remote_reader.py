@@ -12,11 +12,15 @@ byte returned has been verified against the data that the archiver read.
   write the whole topic to the broker's disk, although the next scan can simply read ahead again.
 - *Limits*: memory (including fetches in flight), concurrent requests and queued requests are all limited. When the queue
   is full, callers get `Unavailable` and retry.
+- *Large data*: no limit makes an object unreadable. Reads that are longer than the concurrent requests can fetch run one
+  at a time. A tail counts as at most a quarter of the memory, so at most four larger tails are held.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import io
 import logging
 import re
 from collections import OrderedDict
@@ -112,6 +116,7 @@ class RemoteReader:
         self._disk = disk
         self._slots = asyncio.Semaphore(config.max_requests)
         self._tail_slots = asyncio.Semaphore(TAIL_SLOTS)
+        self._long_read = asyncio.Lock()
         self._fetches: dict[ChunkName, asyncio.Task[Any]] = {}
         # Read-ahead fetches that no caller has requested yet.
         self._ahead: set[ChunkName] = set()
@@ -129,15 +134,31 @@ class RemoteReader:
     ) -> bytes:
         """Return bytes [position, position + max_bytes) of a segment's log.
 
-        The result is shorter at the end of the log, or if the range spans more than `max_requests` chunks. `then` is the
-        next segment, for read-ahead. Raises NoSuchObject, Rejected, Unavailable (also if the queue is full), and
-        FormatError if the object is corrupt.
+        The result is shorter only at the end of the log. `then` is the next segment, for read-ahead. Raises NoSuchObject,
+        Rejected, Unavailable (also if the queue is full), and FormatError if the object is corrupt.
         """
-        size = self._config.chunk_bytes
-        first = position // size * size
-        end = min(position + max_bytes, segment.log_bytes, first + self._config.max_requests * size)
+        end = min(position + max_bytes, segment.log_bytes)
         if position < 0 or end <= position:
             return b""
+        size = self._config.chunk_bytes
+        step_bytes = self._config.max_requests * size
+        steps = range(position // size * size, end, step_bytes)
+        if len(steps) == 1:
+            return b"".join(await self._read_chunks(segment, position, end, then))
+        async with self._long_read if end - position > step_bytes else contextlib.nullcontext():
+            data = io.BytesIO()
+            for start in steps:
+                step_end = min(start + step_bytes, end)
+                data.writelines(await self._read_chunks(segment, max(start, position), step_end, then))
+                await asyncio.sleep(0)  # reading cached chunks does not yield
+            return data.getvalue()
+
+    async def _read_chunks(
+        self, segment: SegmentRef, position: int, end: int, then: SegmentRef | None
+    ) -> list[memoryview]:
+        """Return the parts of [position, end), whose chunks are fetched concurrently."""
+        size = self._config.chunk_bytes
+        first = position // size * size
         starts = range(first, end, size)
         sequential = any(ChunkName(segment.key, start) in self._streams for start in (first, first + size))
         wanted = [self._chunk(segment, start, sequential=sequential) for start in starts]
@@ -147,7 +168,7 @@ class RemoteReader:
             data = chunk if isinstance(chunk, bytes) else await asyncio.shield(chunk)
             parts.append(memoryview(data)[max(0, position - start) : end - start])
         self.counters.bytes_read += end - position
-        return b"".join(parts)
+        return parts
 
     async def tail(self, segment: SegmentRef) -> Tail:
         """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
@@ -263,9 +284,7 @@ class RemoteReader:
         self._start(name, lambda: self._fetch_chunk(segment, name, sequential=True))
 
     async def _fetch_tail(self, segment: SegmentRef, name: ChunkName) -> Tail:
-        size = segment.object_bytes - segment.log_bytes
-        if size > self._max_tail_bytes:
-            raise FormatError(f"{segment.key}: indexes of {size} bytes; {self._max_tail_bytes} are allowed")
+        size = min(segment.object_bytes - segment.log_bytes, self._max_tail_bytes)
         async with self._tail_slots:
             self._reserve(size)
             try:

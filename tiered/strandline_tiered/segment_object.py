@@ -34,8 +34,6 @@ VERSION = 1
 BLOCK_BYTES = 1 << 20
 """Size of a checksummed block of the log."""
 _PIECES_PER_BLOCK = BLOCK_BYTES // PIECE_BYTES
-MAX_TAIL_BYTES = 64 << 20
-"""A segment under 4 GiB has a shorter tail, unless it is configured with an index entry per batch."""
 
 # The magic comes last, because the end of an object is read first. The CRC, version and magic keep their positions in all
 # versions.

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
     from strandline_broker.seams.disk import ReadableFile
 
-MAX_BATCH_BYTES: Final = 128 << 20
-"""A damaged length field is not followed beyond this size, which limits the memory of a search."""
+MAX_BATCH_BYTES: Final = 256 << 20
+"""The largest batch that any setting allows. A damaged length field is not followed beyond this size."""
 _SEARCH_BYTES: Final = 1 << 20
 _HEADER_START: Final = re.compile(rb"(?=\x00.{15}\x02)", re.DOTALL)
 """The highest byte of a base offset, and the magic byte."""

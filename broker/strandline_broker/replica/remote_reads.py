@@ -16,7 +16,7 @@ forever, which consumers retry silently. Strandline returns an error that ends t
   seek past it. A reset to the earliest offset would read the same records in an endless loop.
 
 At most `CONCURRENCY` reads run and `MAX_WAITING` are queued; further partitions return no records. Results are cached up to
-`MAX_CACHED_BYTES` and for `CACHE_TTL_S`, but the newest result is always kept.
+`MAX_CACHED_BYTES` and for `CACHE_TTL_S`, but one result may have any size.
 """
 
 from __future__ import annotations
@@ -201,16 +201,20 @@ class RemoteReads:
         now = self._clock.monotonic()
         read.ended_at = now
         self._cached[read.key] = read
-        self._cached_bytes += len(read.data or b"")
+        self._cached_bytes += self._counted_bytes(read)
         while len(self._cached) > 1:
             oldest = next(iter(self._cached.values()))
             if self._cached_bytes <= self._max_cached_bytes and now - oldest.ended_at <= CACHE_TTL_S:
                 break
             self._drop(oldest)
 
+    def _counted_bytes(self, read: RemoteRead) -> int:
+        """Count a very large batch as three quarters of the cache, so that small reads cannot always evict it."""
+        return min(len(read.data or b""), self._max_cached_bytes * 3 // 4)
+
     def _drop(self, read: RemoteRead) -> None:
         if self._cached.pop(read.key, None) is not None:
-            self._cached_bytes -= len(read.data or b"")
+            self._cached_bytes -= self._counted_bytes(read)
 
     async def close(self) -> None:
         """Cancel all reads and clear the cache."""

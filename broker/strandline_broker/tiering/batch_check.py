@@ -24,7 +24,7 @@ class BatchCheck:
 
     def __init__(self, entry: Entry) -> None:
         self._entry = entry
-        self._rest = b""
+        self._rest = bytearray()
         self._position = 0
         self._next_offset = entry.name.base_offset
         self._epoch = -1
@@ -37,7 +37,17 @@ class BatchCheck:
 
     def feed(self, data: memoryview) -> None:
         """See `LogCheck.feed`."""
-        view = memoryview(self._rest + bytes(data)) if self._rest else data
+        if not self._rest:
+            self._rest += data[self._check_batches(data) :]
+            return
+        # The buffer grows in place, so that a large batch is not copied again for each chunk.
+        self._rest += data
+        with memoryview(self._rest) as view:
+            checked_bytes = self._check_batches(view)
+        del self._rest[:checked_bytes]
+
+    def _check_batches(self, view: memoryview) -> int:
+        """Check the complete batches, and return their size."""
         at = 0
         while at + HEADER_SIZE <= len(view):
             size = self._check_header(view, at)
@@ -47,7 +57,7 @@ class BatchCheck:
                 raise FormatError(f"the batch at {self._position} does not match its checksum")
             at += size
             self._position += size
-        self._rest = bytes(view[at:])
+        return at
 
     def _check_header(self, view: memoryview, at: int) -> int:
         """Validate the next batch's header and return the batch size. Runs again if the batch is still incomplete."""

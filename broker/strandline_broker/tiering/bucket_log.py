@@ -230,9 +230,13 @@ class BucketLog:
             start, end, needed = _cut(segment.key, position, data, offset, max_bytes)
             if end > start:
                 return data[start:end]
-            # The data holds no complete batch at or after `offset`, so read on.
+            # The data holds no complete batch at or after `offset`, so read on. Each round either advances or reads
+            # more bytes than the round before.
+            if position + start + needed > segment.log_bytes:
+                break
             position += start
-            wanted = max(needed, max_bytes)
+            wanted = max(needed, max_bytes + _INDEX_SLACK)
+            await asyncio.sleep(0)  # a cached read does not yield
         raise RemoteCorrupt(f"{segment.key} has no batch that holds offset {offset}")
 
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
@@ -404,11 +408,12 @@ class BucketLog:
                 if at + needed > len(data):
                     break
                 yield header, data[at : at + needed]
-                at += needed
-            if at == 0 and len(data) >= min(needed, entry.log_bytes - position):
+                at, needed = at + needed, HEADER_SIZE
+            if position + at < entry.log_bytes < position + at + needed:
                 raise RemoteCorrupt(f"{segment.key} ends within a batch")
             position += at
             wanted = max(_SCANNED_BYTES, needed)
+            await asyncio.sleep(0)  # a cached read does not yield
 
 
 def _may_be_later(part: Entry | PageRef, best: OffsetAt | None) -> bool:

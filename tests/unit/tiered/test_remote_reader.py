@@ -98,6 +98,30 @@ def test_reads_return_the_stored_bytes(position: int, length: int) -> None:
     virtually(scenario)
 
 
+def test_reads_larger_than_the_memory_are_complete_and_run_one_at_a_time() -> None:
+    async def scenario() -> None:
+        bucket = Bucket(5 * MIB, 5 * MIB)
+        reader = bucket.reader(ReaderConfig(memory_bytes=2 * MIB, chunk_bytes=MIB, max_requests=1))
+        reads = await asyncio.gather(*(reader.read(segment, 7, 5 * MIB) for segment in bucket.segments))
+        assert reads == [log[7:] for log in bucket.logs]
+        keys = [key for key, _, _ in bucket.requests]
+        assert keys == sorted(keys)
+
+    virtually(scenario)
+
+
+def test_an_object_whose_tail_exceeds_the_memory_is_readable() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        companions = companions_of(40)._replace(producers=bytes(3 * MIB))
+        data = b"".join(pieces(build(info_of(100, 40), PartsSource([b"records"]), companions)))
+        bucket.memory.objects["s"] = data
+        reader = bucket.reader(ReaderConfig(memory_bytes=2 * MIB, chunk_bytes=MIB, max_requests=1))
+        assert await reader.read(SegmentRef("s", len(data), 7), 0, 100) == b"records"
+
+    virtually(scenario)
+
+
 def test_a_cold_read_costs_one_round_trip_and_a_warm_one_none() -> None:
     async def scenario() -> None:
         bucket = Bucket(3 * MIB)
@@ -462,17 +486,13 @@ class Watched(Bucket):
 async def act(reader: RemoteReader, bucket: Bucket, step: tuple[str, int, int, int]) -> None:
     kind, number, position, length = step
     segment, log = bucket.segments[number], bucket.logs[number]
-    if kind in ("read", "impatient"):
-        # No more than the chunks that are fetched at once.
-        length = min(length, position // MIB * MIB + 3 * MIB - position)
     then = bucket.segments[number + 1] if number < 2 else None
     if kind == "read":
         assert await reader.read(segment, position, length) == log[position : position + length]
     elif kind == "scan":
         for _ in range(6):
-            some = min(length, position // MIB * MIB + 3 * MIB - position)
-            data = await reader.read(segment, position, some, then=then)
-            assert data == log[position : position + some]
+            data = await reader.read(segment, position, length, then=then)
+            assert data == log[position : position + length]
             position += len(data) * 9 // 10
     elif kind == "impatient":
         try:

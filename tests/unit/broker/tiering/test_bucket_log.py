@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -24,10 +25,14 @@ from tests.harness.replica.tiered_support import (
 )
 
 from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteGone, RemoteUnavailable
-from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.tiering.bucket_log import MIN_MEMORY_BYTES, BucketLog, BucketReader
 from strandline_broker.wire.batch import iter_batches, iter_records
+from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.manifest import Entry, Spilled, apply
 from strandline_tiered.manifest_format import make_page
+from strandline_tiered.object_store import PartsSource, pieces
+from strandline_tiered.segment_object import Companions, build, parse_footer
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
@@ -92,6 +97,53 @@ def test_batches_larger_than_the_requested_size_are_returned_whole() -> None:
         assert log.end_offset == 5 * PER_BATCH
         for offset in range(log.end_offset):
             assert offset in offsets(await log.read(offset, 100))
+
+    run(test())
+
+
+@pytest.mark.parametrize(("batches", "batch_bytes"), [(6, 900_000), (1, MIN_MEMORY_BYTES)])
+def test_the_smallest_cache_reads_any_batch(tmp_path: Path, batches: int, batch_bytes: int) -> None:
+    async def test() -> None:
+        partition, store = led(1, segment_bytes=1 << 30), MemoryStore()
+        partition.log.config = replace(partition.log.config, max_message_bytes=1 << 30)
+        append(partition, 1, batches, value_bytes=batch_bytes // PER_BATCH)
+        partition.log.roll(NOW_MS)
+        manifest = (await in_bucket(partition, store)).manifest
+        reader = BucketReader(store, MIN_MEMORY_BYTES, DiskCache(tmp_path, 1))
+        log = reader.log_of(KEYS, manifest)
+        end = (batches + 1) * PER_BATCH
+        assert await read_on(log, 0, 1 << 20) == list(range(end))
+        latest = await log.max_timestamp(end)
+        assert latest is not None
+        assert latest.offset == end - 1
+        assert await log.offset_for_timestamp(latest.timestamp, end) == latest
+        (entry,) = manifest.parts
+        assert isinstance(entry, Entry)
+        check = BatchCheck(entry)
+        for piece in pieces(PartsSource([store.objects[entry.key(KEYS)][: entry.log_bytes]])):
+            check.feed(memoryview(piece))
+        check.end()
+        await reader.close()
+
+    run(test())
+
+
+@pytest.mark.parametrize("kept_bytes", [10, 70])
+def test_an_object_that_ends_within_a_batch_is_reported_as_corrupt(kept_bytes: int) -> None:
+    async def test() -> None:
+        store = MemoryStore()
+        log = await in_bucket(led(), store)
+        entry, *later = log.manifest.parts
+        assert isinstance(entry, Entry)
+        whole = store.objects[entry.key(KEYS)]
+        cut = build(parse_footer(whole, len(whole)).info, PartsSource([whole[:kept_bytes]]), Companions())
+        store.objects[entry.key(KEYS)] = b"".join(pieces(cut))
+        entry = replace(entry, log_bytes=kept_bytes, object_bytes=cut.size)
+        log.manifest = replace(log.manifest, parts=(entry, *later))
+        with pytest.raises(RemoteCorrupt, match="has no batch"):
+            await log.read(0, 1)
+        with pytest.raises(RemoteCorrupt, match="ends within a batch"):
+            await log.offset_for_timestamp(0, log.end_offset)
 
     run(test())
 
