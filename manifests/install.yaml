@@ -5291,7 +5291,7 @@ rules:
   verbs: [get, list, watch]
 - apiGroups: [apps] # for Mirrors
   resources: [deployments]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
   verbs: [get, list, watch, create, patch, delete]
@@ -5309,7 +5309,7 @@ rules:
   verbs: [get, list, create, patch, delete]
 - apiGroups: [""]
   resources: [configmaps, serviceaccounts]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, patch, delete]
@@ -5318,13 +5318,13 @@ rules:
   verbs: [create, list]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, create, patch, delete]
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 ---
 # Source: strandline/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1

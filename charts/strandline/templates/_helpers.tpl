@@ -54,7 +54,7 @@ podAntiAffinity:
 {{- end }}
 
 {{/* The operator's permissions in the namespaces that it watches. They include the brokers' permissions, because RBAC lets
-a subject grant only the permissions that it holds. */}}
+a subject grant only the permissions that it holds. OpenShift requires `delete` to set the owner of a restored object. */}}
 {{- define "strandline.namespaceRules" -}}
 - apiGroups: [strandline.io]
   resources: [clusters]
@@ -71,7 +71,7 @@ a subject grant only the permissions that it holds. */}}
   verbs: [get, list, watch]
 - apiGroups: [apps] # for Mirrors
   resources: [deployments]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
   verbs: [get, list, watch, create, patch, delete]
@@ -89,7 +89,7 @@ a subject grant only the permissions that it holds. */}}
   verbs: [get, list, create, patch, delete]
 - apiGroups: [""]
   resources: [configmaps, serviceaccounts]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, patch, delete]
@@ -98,7 +98,7 @@ a subject grant only the permissions that it holds. */}}
   verbs: [create, list]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, create, patch, delete]
@@ -109,5 +109,5 @@ a subject grant only the permissions that it holds. */}}
 {{- end }}
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, create, patch, delete]
 {{- end }}

@@ -2,7 +2,7 @@
 
 The operator changes only Secrets that it created. It learns the owner of a Secret from its metadata, which the API server
 sends without the content. The only other Secret that it reads is the listener's TLS Secret, for the CA certificate.
-Kubernetes removes a Secret with its User.
+Kubernetes removes a Secret with its User. A Secret that was restored without its owner is adopted, so its password stays.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strandline_cluster.kubernetes_api import ApiRejection
+from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     API_VERSION,
     LABEL_CLUSTER,
@@ -34,8 +34,11 @@ from strandline_operator.controller.user_passwords import (
 )
 from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, SCRAM, client_listeners
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.plan import is_orphan, is_owned
 
 ANNOTATION_SETTINGS: Final = "strandline.io/made-for"
+ANNOTATION_ADOPTED: Final = "strandline.io/adopted"
+"""The UIDs of an adopted Secret and of its User. The first UID makes the annotation void in a restored copy."""
 
 
 def login_connection(cluster: Cluster) -> Connection | None:
@@ -66,11 +69,30 @@ class SecretPasswords:
             found = await self._client.metadata("Secret", user.meta.namespace, user.name)
         if found is None:
             return None
-        if not any(owner.get("uid") == user.uid for owner in found["metadata"].get("ownerReferences") or ()):
+        if _is_adoptable(found, user):
+            found = await self._adopt(found, user)
+        if not is_owned(found, user.uid) and _adopter_of(found) != user.uid:
             raise ForeignSecretError(
                 f"Secret {user.name} belongs to another owner and is not changed; delete it, or rename the User"
             )
         return _stored_password(found)
+
+    async def _adopt(self, secret: Object, user: User) -> Object:
+        """Make the User the owner of a restored Secret.
+
+        OpenShift denies a new owner reference to a subject that may not delete Secrets. The annotation alone then keeps a
+        later User of this name from inheriting the password.
+        """
+        metadata = {key: secret["metadata"][key] for key in ("uid", "resourceVersion")}
+        metadata["annotations"] = {ANNOTATION_ADOPTED: f"{metadata['uid']} {user.uid}"}
+        owned = metadata | {"ownerReferences": [_owner_reference(user)]}
+        with _as_store_error(user):
+            try:
+                return await self._client.merge("Secret", user.meta.namespace, user.name, {"metadata": owned})
+            except Denied:
+                return await self._client.merge(
+                    "Secret", user.meta.namespace, user.name, {"metadata": metadata}
+                )
 
     async def read(self, user: User) -> str:
         """See `Passwords.read`."""
@@ -87,18 +109,11 @@ class SecretPasswords:
         """See `Passwords.write`."""
         data = {name: base64.b64encode(text.encode()).decode() for name, text in values.items()}
         secret = new_secret(user.name, data)
-        owner = {
-            "apiVersion": API_VERSION,
-            "kind": USER,
-            "name": user.name,
-            "uid": user.uid,
-            "controller": True,
-        }
         secret["metadata"] |= {
             "namespace": user.meta.namespace,
-            "labels": {LABEL_CLUSTER: user.cluster, "app.kubernetes.io/managed-by": FIELD_MANAGER},
+            "labels": _labels(user),
             "annotations": {ANNOTATION_SETTINGS: settings},
-            "ownerReferences": [owner],
+            "ownerReferences": [_owner_reference(user)],
         }
         with _as_store_error(user):
             if old is None:
@@ -130,6 +145,27 @@ class SecretPasswords:
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`. Kubernetes garbage-collects a deleted User's Secret."""
+
+
+def _labels(user: User) -> dict[str, str]:
+    return {LABEL_CLUSTER: user.cluster, "app.kubernetes.io/managed-by": FIELD_MANAGER}
+
+
+def _owner_reference(user: User) -> Object:
+    return {"apiVersion": API_VERSION, "kind": USER, "name": user.name, "uid": user.uid, "controller": True}
+
+
+def _is_adoptable(secret: Object, user: User) -> bool:
+    # The Cluster's own Secrets have the same labels, but no client settings.
+    is_for_user = _stored_password(secret).settings.startswith(f"{user.username} ")
+    return is_for_user and is_orphan(secret, _labels(user)) and not _adopter_of(secret)
+
+
+def _adopter_of(secret: Object) -> str:
+    """Return the UID of the User that adopted a Secret, or an empty string."""
+    annotation: str = (secret["metadata"].get("annotations") or {}).get(ANNOTATION_ADOPTED, "")
+    secret_uid, _, user_uid = annotation.partition(" ")
+    return user_uid if secret_uid == secret["metadata"]["uid"] else ""
 
 
 def _certificates(encoded: str) -> list[x509.Certificate]:

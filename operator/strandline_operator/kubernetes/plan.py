@@ -3,6 +3,9 @@
 Two checks find differences. An annotation with the digest of the last applied object detects changes of the desired
 state, including removed fields. A comparison of each desired field with the stored value detects changes by other
 writers. Fields that the API server adds, such as defaults and status, are not compared.
+
+Backup tools restore objects without their owner references. Such an object is adopted if it has the name and the labels
+of a desired object, and the digest shows that an operator created it.
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: s
     steps: list[Step] = []
     for obj in desired:
         existing = observed.get(key_of(obj))
-        if existing is not None and not is_owned(existing, owner_uid):
+        if existing is not None and not (is_owned(existing, owner_uid) or _is_adoptable(existing, obj)):
             steps.append(Blocked(*key_of(obj), leaving=_was_owned_by_cluster(existing)))
             continue
         wanted = stamped(obj)
@@ -147,6 +150,19 @@ def _same_quantity(one: Any, other: Any) -> bool:
 def is_owned(obj: Object, owner_uid: str) -> bool:
     """Return whether the Cluster with this UID owns the object."""
     return any(owner.get("uid") == owner_uid for owner in obj["metadata"].get("ownerReferences") or ())
+
+
+def is_orphan(obj: Object, labels: Mapping[str, str]) -> bool:
+    """Return whether an object has these labels and no owner, as after a restore from a backup."""
+    metadata = obj["metadata"]
+    if metadata.get("ownerReferences") or metadata.get("deletionTimestamp"):
+        return False
+    return labels.items() <= dict(metadata.get("labels") or {}).items()
+
+
+def _is_adoptable(existing: Object, desired: Object) -> bool:
+    was_applied = ANNOTATION_APPLIED in (existing["metadata"].get("annotations") or {})
+    return was_applied and is_orphan(existing, desired["metadata"]["labels"])
 
 
 def _was_owned_by_cluster(obj: Object) -> bool:

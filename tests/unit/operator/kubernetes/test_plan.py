@@ -99,9 +99,23 @@ def test_services_of_a_listener_that_is_gone_go() -> None:
 def test_foreign_objects_are_not_modified() -> None:
     desired = children(blueprint_of_spec({}))
     observed = store(desired)
-    observed["Service", "demo-bootstrap"]["metadata"].pop("ownerReferences")
+    observed["Service", "demo-bootstrap"]["metadata"] = {"name": "demo-bootstrap"}
     observed["ConfigMap", "demo-broker-config"]["metadata"]["ownerReferences"][0]["uid"] = "former"
     assert plan(desired, observed, UID) == [
         Blocked("ConfigMap", "demo-broker-config", leaving=True),
         Blocked("Service", "demo-bootstrap", leaving=False),
     ]
+
+
+def test_restored_objects_are_adopted_unless_they_are_not_the_operators() -> None:
+    desired = children(blueprint_of_spec(SPEC))
+    observed = store(desired)
+    for obj in observed.values():
+        del obj["metadata"]["ownerReferences"]
+    assert [step.object for step in plan(desired, observed, UID)] == [*map(stamped, desired)]
+
+    observed["Role", "demo-broker"]["metadata"]["labels"]["strandline.io/cluster"] = "other"
+    observed["RoleBinding", "demo-broker"]["metadata"]["annotations"] = {}
+    observed["StatefulSet", "demo-broker"]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    blocked = [step.kind for step in plan(desired, observed, UID) if isinstance(step, Blocked)]
+    assert blocked == ["Role", "RoleBinding", "StatefulSet"]
