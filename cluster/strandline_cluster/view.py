@@ -31,6 +31,7 @@ import orjson
 
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.cluster_settings import count_replicas
+from strandline_cluster.formats import FORMAT_7
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.joined_json import Document, join_json
 from strandline_cluster.lazy_partitions import may_list, read_slice
@@ -117,7 +118,7 @@ _details: Final = operator.attrgetter(
     *(
         field.name
         for field in dataclasses.fields(BrokerLease)
-        if field.name not in ("renew_time", "resource_version")
+        if field.name not in ("renew_time", "resource_version", "stamp")
     )
 )
 
@@ -255,6 +256,8 @@ class ClusterCache:
         self._hidden: dict[UUID, TopicView] = {}
         self.purged_ids: frozenset[UUID] = frozenset()
         """The topic ids that `ClusterState` lists as purged."""
+        self.is_frozen = False
+        """Whether only Leases are followed, because the store may be older than this view (design section 11.5)."""
         # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
 
@@ -293,6 +296,11 @@ class ClusterCache:
     def format_version(self) -> int:
         """The highest format version that every broker supports, including brokers that are down."""
         return lowest_format_version(self._leases.values())
+
+    @property
+    def detects_rollbacks(self) -> bool:
+        """Whether every broker takes part in the detection of older copies."""
+        return self.format_version >= FORMAT_7
 
     @property
     def is_large(self) -> bool:

@@ -13,6 +13,7 @@ from uuid import UUID
 
 from strandline_cluster.model.names import cluster_state_name
 from strandline_cluster.model.objects import CLUSTER_STATE, GROUP, LABEL_CLUSTER, Object, new_object
+from strandline_cluster.model.recovery import ANNOTATION_RECOVERY, Recovery
 from strandline_cluster.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
     ANNOTATION_RESTORE,
@@ -30,6 +31,7 @@ ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
 ANNOTATION_USES_SHARE_GROUPS: Final = f"{GROUP}/uses-share-groups"
+ANNOTATION_BUCKET_STAMP: Final = f"{GROUP}/bucket-stamp"
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
@@ -44,6 +46,22 @@ class Leaving(NamedTuple):
 
     round: int
     removing: bool = False
+
+
+class BucketStamp(NamedTuple):
+    """A counter that brokers write to the ClusterState and then to the bucket. The random token tells clones apart."""
+
+    number: int = 0
+    token: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.number}-{self.token}"
+
+    @classmethod
+    def parse(cls, text: str) -> BucketStamp:
+        """Read `<number>-<token>`, or an empty string as the lowest stamp. Raises ValueError."""
+        number, _, token = text.partition("-")
+        return cls(int(number), token) if text else cls()
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +111,9 @@ class ClusterState:
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
     needs_authorization: bool = False
+    # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
+    recovery: Recovery = field(default_factory=Recovery)
+    bucket_stamp: BucketStamp = field(default_factory=BucketStamp)
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -138,6 +159,8 @@ class ClusterState:
             else None,
             needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
+            recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
+            bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -177,6 +200,10 @@ class ClusterState:
             annotations[ANNOTATION_USES_SHARE_GROUPS] = "true"
         if self.restore is not None:
             annotations[ANNOTATION_RESTORE] = self.restore.text
+        if self.recovery.incident:
+            annotations[ANNOTATION_RECOVERY] = self.recovery.to_annotation()
+        if self.bucket_stamp.number:
+            annotations[ANNOTATION_BUCKET_STAMP] = str(self.bucket_stamp)
         return new_object(
             CLUSTER_STATE,
             self.name,

@@ -13,9 +13,10 @@ from enum import StrEnum
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from strandline_cluster.formats import FORMAT_2, FORMAT_5, released_format
+from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, released_format
 from strandline_cluster.model.names import lease_name
 from strandline_cluster.model.objects import GROUP, LABEL_CLUSTER, LEASE, Object, new_object
+from strandline_cluster.model.recovery import FrozenView
 from strandline_cluster.model.storage_report import EMPTY_STORAGE_REPORT, StorageReport
 
 ANNOTATION_BROKER_ID: Final = f"{GROUP}/broker-id"
@@ -37,6 +38,8 @@ ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
 ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
+ANNOTATION_STAMP: Final = f"{GROUP}/stamp"
+ANNOTATION_FROZEN_VIEW: Final = f"{GROUP}/frozen-view"
 
 
 class BrokerPhase(StrEnum):
@@ -118,6 +121,10 @@ class BrokerLease:
     flush: str = ""
     format_version: int = FORMAT_2
     certificate: str = ""
+    # The copy of the volume's stamp, or 0 if there is none (design section 11.4).
+    stamp: int = 0
+    # Set while the broker does not follow the store, because the store may be older than its view.
+    frozen: FrozenView | None = None
     cluster: str = ""
     lease_duration_ms: int = 10_000
     # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
@@ -159,6 +166,7 @@ class BrokerLease:
         incarnation = spec.get("holderIdentity") or ""
         format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
         up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
+        frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
         return cls(
             broker_id=int(annotations[ANNOTATION_BROKER_ID]),
             incarnation=incarnation,
@@ -181,6 +189,8 @@ class BrokerLease:
             else "",
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
+            stamp=int(annotations.get(ANNOTATION_STAMP) or 0) if format_version >= FORMAT_7 else 0,
+            frozen=FrozenView.parse(frozen) if frozen else None,
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
             acquire_time=spec.get("acquireTime") or "",
@@ -213,6 +223,8 @@ class BrokerLease:
             ANNOTATION_FLUSH_REPORT: self.flush,
             ANNOTATION_CERTIFICATE: self.certificate,
             ANNOTATION_INCARNATION: self.incarnation,
+            ANNOTATION_STAMP: str(self.stamp),
+            ANNOTATION_FROZEN_VIEW: self.frozen.to_annotation() if self.frozen is not None else "",
         }
 
     def spec_object(self) -> dict[str, Any]:

@@ -20,7 +20,7 @@ import dataclasses
 import logging
 import random
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -129,6 +129,7 @@ class Controller:
         open_store: Callable[[str], ClusterStore] | None = None,
         dismiss: Callable[[str], None] = lambda _: None,
         confine: Callable[[Mapping[str, tenancy.Confinement]], None] = lambda _: None,
+        has_volumes: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """`monotonic` times Leases and the queue. `now_ms` is the wall clock for timestamps and grace periods.
 
@@ -138,6 +139,8 @@ class Controller:
 
         `open_store` gives access to a tenant's namespace, and `dismiss` is called with a namespace that is no longer a
         tenant. `confine` receives the limits of the tenants' Users in every pass.
+
+        `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
         """
         self.view = ClusterView(store, cluster_name, kinds=CONTROLLER_KINDS, rng=rng)
         # Set while there is nothing to do or to wait for.
@@ -155,6 +158,7 @@ class Controller:
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
+        self._has_volumes = has_volumes
         self._dismiss = dismiss
         self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
         self.tenant_statuses: list[dict[str, Any]] = []
@@ -340,7 +344,10 @@ class Controller:
                 raise Unavailable("the restored PartitionSets cannot be listed")
             self._has_listed_restore = True
             await self._update_inventory()
+        has_volumes = self.view.state is None and self._has_volumes is not None and await self._has_volumes()
         world = await self._observe_with_tenants()
+        if has_volumes:
+            world = dataclasses.replace(world, has_volumes=True)
         decision = self._decide(world)
         self._start_timers(world, decision)
         self._writer.begin_pass([*decision.actions, *decision.later])

@@ -20,6 +20,7 @@ from strandline_cluster.model import (
     ObjectMeta,
     PartitionSet,
     Rebalance,
+    Recovery,
     StorageReport,
     Topic,
     TopicOwner,
@@ -27,6 +28,7 @@ from strandline_cluster.model import (
     parse_partitions,
 )
 from strandline_cluster.placement import Load
+from strandline_cluster.recovery import recovery_of
 from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_cluster.tenancy import (
     Labels,
@@ -307,6 +309,8 @@ class World:
     namespaces: Mapping[str, Labels] | None = None
     # The tenants whose Topics are all in `topics`.
     listed_tenants: frozenset[str] = frozenset()
+    # Volumes of an earlier run may exist. This is known only while there is no ClusterState.
+    has_volumes: bool = False
     # An existing index of `topics` and `sets`, if the caller maintains one.
     shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 
@@ -333,6 +337,11 @@ class World:
     def suspension(self) -> Suspension:
         """The state of `spec.suspended`."""
         return suspension_of(self.state)
+
+    @cached_property
+    def recovery(self) -> Recovery:
+        """The current or last recovery from an older store."""
+        return recovery_of(self.state)
 
     @cached_property
     def tenancy(self) -> Tenancy:

@@ -1,0 +1,64 @@
+"""Questions about a recovery from an older store that brokers, the operator and the command line share. Pure.
+
+`model.recovery` defines the records and the terms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    ANNOTATION_ACCEPT,
+    ANNOTATION_RECOVERY,
+    PARTITION_SET,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    FrozenView,
+    Recovery,
+)
+from strandline_cluster.patches import Patch
+
+
+def recovery_of(state: ClusterState | None) -> Recovery:
+    """Return the current or last recovery of a cluster."""
+    return state.recovery if state is not None else Recovery()
+
+
+def frozen_views(state: ClusterState | None, leases: Mapping[int, BrokerLease]) -> dict[int, FrozenView]:
+    """Return the announcements that no recovery has resolved yet, by broker id."""
+    era = recovery_of(state).era
+    return {
+        broker_id: lease.frozen
+        for broker_id, lease in sorted(leases.items())
+        if lease.frozen is not None and lease.frozen.era >= era
+    }
+
+
+def is_store_older(state: ClusterState | None, leases: Mapping[int, BrokerLease]) -> bool:
+    """Return whether the store waits for a write-back, so that no decision may rely on its objects."""
+    return recovery_of(state).is_frozen or bool(frozen_views(state, leases))
+
+
+def named_brokers(state: ClusterState | None, leases: Mapping[int, BrokerLease]) -> frozenset[int]:
+    """Return the brokers that have replicas in the newest frozen view. The recovery waits for them."""
+    views = frozen_views(state, leases).values()
+    newest = max(views, key=lambda view: view.rank(PARTITION_SET), default=None)
+    return frozenset(newest.brokers if newest is not None else ())
+
+
+def is_accepted(cluster: Cluster | None, incident: str) -> bool:
+    """Return whether the Cluster's annotation `strandline.io/accept` names an incident."""
+    text = cluster.meta.annotations.get(ANNOTATION_ACCEPT, "") if cluster is not None else ""
+    return incident.lower() in text.lower().replace(",", " ").split()
+
+
+def recovery_patch(state: ClusterState, new: Recovery) -> Patch:
+    """Return the patch that replaces the recovery of `state`, unless another writer has changed the recovery."""
+    if not state.has_annotations:
+        path, annotations = pointer("metadata", "annotations"), {ANNOTATION_RECOVERY: new.to_annotation()}
+        return Patch([(path, None)], [{"op": "add", "path": path, "value": annotations}])
+    path = pointer("metadata", "annotations", ANNOTATION_RECOVERY)
+    operation = {"op": "add", "path": path, "value": new.to_annotation()}
+    return Patch([(path, state.recovery.stored_text or None)], [operation])
