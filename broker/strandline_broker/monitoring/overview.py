@@ -29,7 +29,6 @@ import aiohttp
 import orjson
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.monitoring import problem_report
 from strandline_broker.monitoring.group_lag import GroupLag
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
@@ -43,6 +42,7 @@ from strandline_cluster.model import (
     RebalanceMode,
     http_endpoint,
 )
+from strandline_cluster.reasons import ADVICE, POSITIVE
 from strandline_cluster.store import StoreError
 
 if TYPE_CHECKING:
@@ -89,72 +89,7 @@ _OFFSET_FIELDS: Final = {
     "bucketBytes": "remoteBytes",
 }
 
-POSITIVE: Final = ("TieringReachable", "TieringProtected")
-"""Conditions that are False when there is a problem. All others are True in that case."""
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
-
-NEXT_STEPS: Final[Mapping[str, str]] = {
-    **problem_report.NEXT_STEPS,
-    "BrokersNotReporting": "Check the broker's log, and that the operator may connect to its HTTP port.",
-    "Applying": "Wait: the operator is applying the change.",
-    "ClusterNotFound": "Create the Cluster that the Topic names, or correct clusterRef.",
-    "NamespaceNotAllowed": "Add the namespace to its Cluster's tenants, or, for trusted Users, to allowedNamespaces.",
-    "CopierNotReporting": "Check the events and the log of the Mirror's pod.",
-    "Creating": "Wait: it is being created.",
-    "Deleting": "Wait: it is being deleted.",
-    "DiskPressure": "Delete a topic, lower a retention, or add space.",
-    "HotPartition": "Add partitions to the topic, spread its keys more evenly, or give a starved broker more CPU.",
-    "InternalError": "Check the operator's log.",
-    "InvalidConfig": "Correct the setting that the message names.",
-    "AccessRulesIgnored": "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
-    "ShareGroupsNotRestored": "Restore again with a newer spec.image, or upgrade and reset the share groups.",
-    "MachinesShared": "Add machines, or accept that one failure may affect two replicas.",
-    "NoListener": "Add a listener with authentication to the Cluster, or remove the password from the User.",
-    "NotEnoughBrokers": "Add brokers, or lower the topic's number of replicas.",
-    "NotSupported": "Change the field that the message names.",
-    "NotUndeleted": "Choose one of the topics that the message lists.",
-    "OutsideTenant": "Use the name that the message suggests, which starts with the tenant's prefix.",
-    "PartitionsLost": "Restore the PartitionSet objects from a backup.",
-    "PartitionsOffline": "Start the broker that has an in-sync replica.",
-    "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
-    "PartitionsUnderReplicated": "If this persists, check for a broker that is dead, slow or throttled.",
-    "Paused": "Remove the annotation strandline.io/paused when you are done.",
-    "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
-    "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
-    "PodsNotRunning": "Inspect the pods that the message names: kubectl describe pod.",
-    "ProducersRefused": "Delete a topic, lower a retention, or add space.",
-    "Reassigning": "No action is needed.",
-    "Rebalancing": "No action is needed.",
-    "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords discards the lost range.",
-    "RequestRefused": "Fix the API server error in the message.",
-    "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
-    "ReplicasOverridden": "Reassign the partitions again, or change spec.replicas.",
-    "RestoreStalled": "Apply the remedy in the message, so that the restore can continue.",
-    "Restoring": "Wait: the Cluster is being restored from the bucket.",
-    "RollingUpdate": "Wait: brokers restart one after the other.",
-    "RoutesNotReady": "Check the Gateway and the routes that the message names.",
-    "ScaleDownRefused": "Lower the number of replicas of the topics that the message names, or keep the brokers.",
-    "SecretNotFound": "Create the Secret that the message names.",
-    "Suspending": "Wait: the brokers are flushing and stopping.",
-    "Suspended": "Set spec.suspended to false to start the brokers again.",
-    "Waking": "Wait for the brokers; if one does not start, check its pod's events.",
-    "TenancySuspended": "Enable authorization without allowEveryoneIfNoAclFound, and finish the upgrade of all brokers.",
-    "TenantLimitExceeded": "Delete topics or Users, lower the retention, or raise the tenant's limit.",
-    "TenantsRejected": "Correct spec.tenants for the namespaces that the message names.",
-    "TenantsUnreadable": "Check that the operator may list the namespaces that the message names.",
-    "TieringProtected": "Check that the bucket is reachable and the upload rate limit is high enough.",
-    "TieringReachable": "Check the bucket, its address, the credentials and the network.",
-    "TieringStuck": "Compare the bucket with the log of the partition that the message names.",
-    "TooManyPartitions": "Request fewer partitions, or delete topics.",
-    "TopologyKeyRefused": "Allow the node label in the operator's values, or choose another.",
-    "TransactionHangs": "Abort the transaction with the command in the message, if its application has ended.",
-    "TransactionsStuck": "Bring back the brokers of the partition that the message names.",
-    "UnauthenticatedListener": "Add authentication to the listener that the message names.",
-    "VolumesCannotGrow": "Use a storage class that can expand volumes.",
-    "VolumesGrowing": "Wait: the volumes are being expanded.",
-    "WaitingForBrokers": "Wait for the brokers to start; if they do not, check their logs.",
-}
-"""Advice for a condition, looked up by its type and then by its reason."""
 
 
 class Encoded(NamedTuple):
@@ -651,7 +586,7 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
             "object": name,
             "reason": reason if kind == "Ready" else kind,
             "message": str(condition.get("message", "")),
-            "step": NEXT_STEPS.get(kind) or NEXT_STEPS.get(reason, ""),
+            "step": ADVICE.get(kind) or ADVICE.get(reason, ""),
         }
 
 

@@ -11,30 +11,15 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from strandline_broker.problems import Kind, Problem, Problems, Tier
+from strandline_cluster.reasons import ADVICE, ADVICE_AFTER_VOLUME_LOSS, Reason
 
 if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_cluster.view import ClusterCache
 
-RECORDS_LOST: Final = "RecordsLost"
 LOSS_SHOWN_MS: Final = 24 * 3_600_000
 """How long a loss on the volume counts as a problem. A loss in the bucket lasts until a user resolves it."""
-
-NEXT_STEPS: Final[dict[str, str]] = {
-    Kind.PARTITION_UNAVAILABLE: "Remove the cause; the leader keeps retrying, and its log has the details.",
-    Kind.REQUESTS_FAILING: "Check the other problems and the leader's log; if neither has a cause, restart the leader.",
-    Kind.DISK_STALLED: "Check the volume and its node; the broker resumes by itself when the disk responds.",
-    Kind.REPLICA_DAMAGED: "Keep the other replicas running, because the repair needs one; replace the disk if this recurs.",
-    Kind.OBJECT_DAMAGED: "Keep the volumes until the object is uploaded again, and find out what changes the bucket.",
-    Kind.CLEANER_STOPPED: "Remove the cause and watch the free space, because logs grow while they are not compacted.",
-    Kind.UPLOADS_FAILING: "Remove the cause; until then a restore would lack this data.",
-    Kind.BUCKET_OPERATION_FAILING: "Check the bucket's policy and the credentials; the broker keeps retrying.",
-    Kind.SHARE_PARTITION_BLOCKED: "Bring the records back, or move the share group's start offset past them.",
-    Kind.SUPERSEDED: "Send all clients to one of the two clusters, and delete the other.",
-}
-"""The advice for a problem that has none of its own."""
-_AFTER_LOSS: Final = "Produce the records again if their source has them, and check the disk."
 
 
 def _visible(problems: Problems, view: ClusterCache) -> Iterator[tuple[Problem, UUID | None, str]]:
@@ -64,7 +49,7 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
             group["partitions"].append(index)
 
     for problem, topic_id, _ in _visible(problems, view):
-        next_step = problem.next_step or NEXT_STEPS[problem.kind]
+        next_step = problem.next_step or ADVICE[problem.kind]
         row = {"cause": problem.cause, "nextStep": next_step, "sinceMs": problem.since_ms}
         add(problem.kind.value, topic_id, problem.partition[1] if problem.partition else None, row)
     incidents = []
@@ -85,10 +70,10 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
         if incident.lost and incident.tier is Tier.VOLUME and now_ms - incident.at_ms < LOSS_SHOWN_MS:
             cause = f"no good copy exists of {incident.what}"
             add(
-                RECORDS_LOST,
+                Reason.RECORDS_LOST.value,
                 topic_id,
                 index,
-                {"cause": cause, "nextStep": _AFTER_LOSS, "sinceMs": incident.at_ms},
+                {"cause": cause, "nextStep": ADVICE_AFTER_VOLUME_LOSS, "sinceMs": incident.at_ms},
             )
     return {"broker": broker_id, "problems": list(groups.values()), "incidents": incidents}
 

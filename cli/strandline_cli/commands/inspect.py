@@ -46,9 +46,10 @@ from strandline_cluster.model import (
     PartitionSet,
     Rebalance,
 )
+from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import NotFound
-from strandline_operator.controller.conditions import Reason, plural
+from strandline_operator.controller.conditions import plural
 
 Command = Callable[..., Any]
 _MAX_REASSIGNMENTS = 20

@@ -43,12 +43,12 @@ from strandline_cluster.model import (
     http_endpoint,
     new_object,
 )
+from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, retry_on_conflict
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import size
 from strandline_cluster.validation.schema import ManifestError
-from strandline_operator.controller.conditions import Reason
 
 POLL_INTERVAL_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.

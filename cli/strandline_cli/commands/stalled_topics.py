@@ -16,8 +16,8 @@ from strandline_cli.output import warn
 from strandline_cli.store import summary
 from strandline_cli.store.layout import open_store
 from strandline_cluster.model import TOPIC, Object, Topic
+from strandline_cluster.reasons import Reason
 from strandline_cluster.store import Conflict, NotFound
-from strandline_operator.controller.conditions import Reason
 
 
 async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:

@@ -51,12 +51,13 @@ from strandline_cluster.model import (
     http_endpoint,
     new_object,
 )
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import Change, ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.losses import ambiguous_settings
 from strandline_operator.controller.manager import Environment, build_controllers
@@ -413,7 +414,11 @@ class DevSession:
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)
         self.controller.report_present(self._broker_ids())
-        problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, stalled=True),) if problem else ()
+        problems = (
+            (Problem(Reason.WAITING_FOR_BROKERS, problem, Effect.BLOCKED, Listing.OWN_CONDITION),)
+            if problem
+            else ()
+        )
         self.controller.report_platform(self.bootstrap, problems)
         if problem and problem != self._start_error:
             self._say(f"warning: {problem}")

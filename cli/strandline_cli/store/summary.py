@@ -24,16 +24,15 @@ from strandline_cluster.model import (
     Rebalance,
     RebalanceMode,
 )
+from strandline_cluster.reasons import POSITIVE, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.conditions import Reason
 from strandline_operator.controller.health import describe
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.restore import RESTORED
 from strandline_operator.controller.status import (
     BUCKET_UNUSABLE,
     DISK_PRESSURE,
-    POSITIVE,
     PROTECTED,
     REACHABLE,
     UPLOADS_PENDING,

@@ -8,8 +8,9 @@ from typing import Final
 
 from strandline_cluster.cluster_settings import LOAD_WINDOW, setting_or_default
 from strandline_cluster.model import BrokerIdentity, RebalanceMode
+from strandline_cluster.reasons import Reason
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import Problem, Reason, first_names
+from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.planner import HOT_LOAD, NO_LOADS, Loads, Sizes
 from strandline_operator.controller.world import World
@@ -92,4 +93,4 @@ def hot_partitions(world: World) -> Iterator[Problem]:
             f"{subject} over {100 * HOT_LOAD:.0f} % of a broker, so more brokers do not help: add partitions to the "
             "topic, spread its keys more evenly, or give the broker more CPU if a limit or a busy node delays it"
         )
-        yield Problem(Reason.HOT_PARTITION, message, ready=True, note=True)
+        yield Problem(Reason.HOT_PARTITION, message)

@@ -7,104 +7,37 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any
 
+from strandline_cluster.reasons import Effect, Listing, Progress, Readiness, Reason
 from strandline_cluster.validation.quantity import format_time
 
 
-class Reason(StrEnum):
-    """The reasons of conditions. Programs may rely on these values."""
-
-    READY = "Ready"
-    CREATING = "Creating"
-    WAITING_FOR_BROKERS = "WaitingForBrokers"
-    PARTITIONS_OFFLINE = "PartitionsOffline"
-    PARTITIONS_LOST = "PartitionsLost"
-    PARTITIONS_UNDER_MIN_ISR = "PartitionsUnderMinIsr"
-    PARTITIONS_UNDER_REPLICATED = "PartitionsUnderReplicated"
-    REASSIGNING = "Reassigning"
-    REPLICAS_OVERRIDDEN = "ReplicasOverridden"
-    REBALANCING = "Rebalancing"
-    HOT_PARTITION = "HotPartition"
-    MACHINES_SHARED = "MachinesShared"
-    ACCESS_RULES_IGNORED = "AccessRulesIgnored"
-    RESOURCE_CONFLICT = "ResourceConflict"
-    INVALID_CONFIG = "InvalidConfig"
-    NOT_ENOUGH_BROKERS = "NotEnoughBrokers"
-    TOO_MANY_PARTITIONS = "TooManyPartitions"
-    NOT_SUPPORTED = "NotSupported"
-    NO_LISTENER = "NoListener"
-    UNAUTHENTICATED_LISTENER = "UnauthenticatedListener"
-    ROUTES_NOT_READY = "RoutesNotReady"
-    CLUSTER_NOT_FOUND = "ClusterNotFound"
-    NAMESPACE_NOT_ALLOWED = "NamespaceNotAllowed"
-    OUTSIDE_TENANT = "OutsideTenant"
-    TENANT_LIMIT_EXCEEDED = "TenantLimitExceeded"
-    TENANCY_SUSPENDED = "TenancySuspended"
-    TENANTS_REJECTED = "TenantsRejected"
-    TENANTS_UNREADABLE = "TenantsUnreadable"
-    SCALE_DOWN_REFUSED = "ScaleDownRefused"
-    APPLYING = "Applying"
-    PODS_NOT_RUNNING = "PodsNotRunning"
-    POD_TEMPLATE_REJECTED = "PodTemplateRejected"
-    POD_FIELDS_IGNORED = "PodFieldsIgnored"
-    SECRET_NOT_FOUND = "SecretNotFound"  # noqa: S105 - a condition
-    REQUEST_REFUSED = "RequestRefused"
-    TOPOLOGY_KEY_REFUSED = "TopologyKeyRefused"
-    PAUSED = "Paused"
-    SUSPENDING = "Suspending"
-    SUSPENDED = "Suspended"
-    WAKING = "Waking"
-    ROLLING_UPDATE = "RollingUpdate"
-    VOLUMES_GROWING = "VolumesGrowing"
-    VOLUMES_CANNOT_GROW = "VolumesCannotGrow"
-    INTERNAL_ERROR = "InternalError"
-    PRODUCERS_REFUSED = "ProducersRefused"
-    RECORDS_LOST = "RecordsLost"
-    TIERING_STUCK = "TieringStuck"
-    TRANSACTION_HANGS = "TransactionHangs"
-    TRANSACTIONS_STUCK = "TransactionsStuck"
-    RESTORING = "Restoring"
-    RESTORE_STALLED = "RestoreStalled"
-    SHARE_GROUPS_NOT_RESTORED = "ShareGroupsNotRestored"
-    DELETING = "Deleting"
-    NOT_UNDELETED = "NotUndeleted"
-    BROKERS_NOT_REPORTING = "BrokersNotReporting"
-    COPIER_NOT_REPORTING = "CopierNotReporting"
-    # Brokers report these (`strandline_broker.problems.Kind`).
-    PARTITION_UNAVAILABLE = "PartitionUnavailable"
-    REQUESTS_FAILING = "RequestsFailing"
-    DISK_STALLED = "DiskStalled"
-    REPLICA_DAMAGED = "ReplicaDamaged"
-    OBJECT_DAMAGED = "ObjectDamaged"
-    CLEANER_STOPPED = "CleanerStopped"
-    UPLOADS_FAILING = "UploadsFailing"
-    BUCKET_OPERATION_FAILING = "BucketOperationFailing"
-    SHARE_PARTITION_BLOCKED = "SharePartitionBlocked"
-    SUPERSEDED = "Superseded"
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Problem:
-    """Something to report in an object's conditions. By default the object is not ready and is reconciling.
-
-    `stalled` means that a user must act. With `ready` the object stays ready, and with `note` it is not reconciling either.
-    `own_condition` adds a condition of the problem's type. `shown_in_ready` adds the problem to the message of `Ready` even
-    if the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running. `unknown`
-    makes `Ready` Unknown unless another problem makes it False. An `idle` object is neither ready nor reconciling.
-    """
+    """Something to report in an object's conditions. The effect and the listing default to those of the reason."""
 
     reason: Reason
     message: str
-    stalled: bool = False
-    ready: bool = False
-    note: bool = False
-    own_condition: bool = True
-    shown_in_ready: bool = False
-    broker: int | None = None
-    unknown: bool = False
-    idle: bool = False
+    effect: Effect
+    listing: Listing
+    broker: int | None
+    """The broker that a rolling update restarts, or whose pod is not running."""
+
+    def __init__(
+        self,
+        reason: Reason,
+        message: str,
+        effect: Effect | None = None,
+        listing: Listing | None = None,
+        *,
+        broker: int | None = None,
+    ) -> None:
+        object.__setattr__(self, "reason", reason)
+        object.__setattr__(self, "message", message)
+        object.__setattr__(self, "effect", effect or reason.effect)
+        object.__setattr__(self, "listing", listing or reason.listing)
+        object.__setattr__(self, "broker", broker)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +83,7 @@ def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
     """Return the problem for a request that the API server rejected, with advice that fits the response."""
     if is_namespace_terminating(response):
         message = "the namespace is being deleted, so nothing can be created in it"
-        return Problem(Reason.REQUEST_REFUSED, message, ready=ready)
+        return Problem(Reason.REQUEST_REFUSED, message, Effect.CHANGING if ready else Effect.WAITING)
     if "exceeded quota" in response:
         advice = "raise the ResourceQuota, or request less"
     elif "webhook" in response or "ValidatingAdmissionPolicy" in response:
@@ -160,13 +93,13 @@ def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
     else:
         advice = "correct that field in the spec or in the operator's values"
     message = f"the API server rejected {what}: {response.rstrip('.')}; {advice}"
-    return Problem(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
+    return Problem(Reason.REQUEST_REFUSED, message, Effect.CHANGE_BLOCKED if ready else Effect.BLOCKED)
 
 
 def internal_error(error: Exception) -> Problem:
     """Return the problem of an object whose reconciliation raised an unexpected exception."""
     message = f"this version cannot handle the object: {error!r}; check its spec, and report a bug if the spec is valid"
-    return Problem(Reason.INTERNAL_ERROR, message, stalled=True)
+    return Problem(Reason.INTERNAL_ERROR, message)
 
 
 def conditions(
@@ -178,43 +111,55 @@ def conditions(
     previous: Iterable[Mapping[str, Any]],
     now_ms: int,
 ) -> list[dict[str, Any]]:
-    """Return the conditions of an object with these problems. `previous` are its current conditions.
-
-    If a ready object has something wrong, the message of `Ready` mentions it, because lists show no other condition.
-    """
+    """Return the conditions of an object with these problems. `previous` are its current conditions."""
     findings = list(findings)
-    concerns: list[Finding | Problem] = [one for one in findings if one.holds is False]
-    found = sorted(problems, key=lambda t: not t.stalled)
-    stalled = next((t for t in found if t.stalled), None)
-    working = next((t for t in found if not (t.stalled or t.note or t.idle)), None)
-    first = next((t for t in found if not (t.ready or t.note)), None)
-    is_ready: bool | None = first is None
-    if first is None and (first := next((t for t in found if t.unknown), None)) is not None:
-        is_ready = None
-    ready_reason: str = first.reason if first else Reason.READY
-    if first is not None:
-        ready_message = first.message
-    elif concerns := [*concerns, *(t for t in found if t.shown_in_ready)]:
-        ready_reason, ready_message = concerns[0].reason, f"{ready_message}; but {concerns[0].message}"
-    # A problem without a condition of its own must not disappear behind another one.
-    shown = {ready_reason, *(finding.reason for finding in findings)}
-    if hidden := [
-        t.reason for t in found if t.shown_in_ready and not t.own_condition and t.reason not in shown
-    ]:
-        ready_message += f" (status.problems also has {', '.join(hidden)})"
-    wanted = [Finding("Ready", ready_reason, ready_message, is_ready)]
-    for kind, cause, idle in (
-        ("Reconciling", None if stalled else working, "Done"),
-        ("Stalled", stalled, "No"),
-    ):
-        wanted.append(
-            Finding(kind, cause.reason if cause else idle, cause.message if cause else "", bool(cause))
-        )
+    problems = sorted(problems, key=lambda problem: not problem.effect.is_stalled)
+    wanted = [_ready(problems, findings, ready_message), *_progress(problems), *findings]
     # The first problem with a reason provides the message.
-    own = {one.reason: one.message for one in reversed(found) if one.own_condition}
-    wanted += [*findings, *(Finding(reason, reason, own[reason], holds=True) for reason in sorted(own))]
+    messages = {
+        problem.reason: problem.message
+        for problem in reversed(problems)
+        if problem.listing is Listing.OWN_CONDITION
+    }
+    wanted += [Finding(reason, reason, messages[reason], holds=True) for reason in sorted(messages)]
     before = {condition.get("type"): condition for condition in previous}
-    return [_condition(one, before.get(one.kind) or {}, generation, now_ms) for one in wanted]
+    return [_condition(finding, before.get(finding.kind) or {}, generation, now_ms) for finding in wanted]
+
+
+def _ready(problems: Sequence[Problem], findings: Sequence[Finding], message: str) -> Finding:
+    """Return the `Ready` condition. `message` describes a ready object."""
+    first_with = {problem.effect.readiness: problem for problem in reversed(problems)}
+    failed_finding = next((finding for finding in findings if finding.holds is False), None)
+    reason: str = Reason.READY
+    is_ready: bool | None = True
+    if cause := first_with.get(Readiness.FALSE):
+        is_ready, reason, message = False, cause.reason, cause.message
+    elif cause := first_with.get(Readiness.UNKNOWN):
+        is_ready, reason, message = None, cause.reason, cause.message
+    elif concern := failed_finding or first_with.get(Readiness.MENTIONED):
+        reason, message = concern.reason, f"{message}; but {concern.message}"
+    # Another problem must not hide a problem that has no condition of its own.
+    shown = {reason, *(finding.reason for finding in findings)}
+    hidden = [
+        problem.reason
+        for problem in problems
+        if problem.listing is Listing.STATUS_PROBLEMS and problem.reason not in shown
+    ]
+    if hidden:
+        message += f" (status.problems also has {', '.join(hidden)})"
+    return Finding("Ready", reason, message, is_ready)
+
+
+def _progress(problems: Sequence[Problem]) -> tuple[Finding, Finding]:
+    """Return `Reconciling` and `Stalled`, of which at most one is True."""
+    first_with = {problem.effect.progress: problem for problem in reversed(problems)}
+    reconciling = Finding("Reconciling", "Done", "", holds=False)
+    stalled = Finding("Stalled", "No", "", holds=False)
+    if cause := first_with.get(Progress.STALLED):
+        stalled = Finding("Stalled", cause.reason, cause.message, holds=True)
+    elif cause := first_with.get(Progress.RECONCILING):
+        reconciling = Finding("Reconciling", cause.reason, cause.message, holds=True)
+    return reconciling, stalled
 
 
 def _condition(finding: Finding, before: Mapping[str, Any], generation: int, now_ms: int) -> dict[str, Any]:

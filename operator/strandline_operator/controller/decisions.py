@@ -27,11 +27,12 @@ from strandline_cluster.model import (
     Rebalance,
     Topic,
 )
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import restore, suspension, tenants
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
-from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
+from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
@@ -342,7 +343,7 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
         message = (
             f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
         )
-        return Outcome(problems=[Problem(Reason.PAUSED, message, ready=exists, note=exists)])
+        return Outcome(problems=[Problem(Reason.PAUSED, message, Effect.NOTE if exists else Effect.WAITING)])
     if restore.holds(world, topic):
         return Outcome(problems=[restore.TOPIC_WAITS])
     try:
@@ -389,5 +390,5 @@ def _cluster_problems(world: World) -> list[Problem]:
     try:
         cluster_settings.validate(world.cluster.config, tiering=cluster_settings.has_tiering(world))
     except InvalidTopicConfig as error:
-        return [Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True)]
+        return [Problem(Reason.INVALID_CONFIG, f"spec.config: {error}")]
     return []

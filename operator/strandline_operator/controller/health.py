@@ -19,8 +19,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
-from strandline_operator.controller.conditions import Problem, Reason, first_names, name_brokers
+from strandline_operator.controller.conditions import Problem, first_names, name_brokers
 
 MAX_TEXT: Final = 1200
 MAX_ENTRIES: Final = 16
@@ -31,7 +32,6 @@ VERIFIED_STEP_MS: Final = 3_600_000
 """A time in `status.verified` advances by at least this much, so that frequent scrubs cause no frequent writes."""
 _MAX_TIME_MS: Final = 1 << 47
 """In the year 6429, so every accepted time can be formatted."""
-_FAILS_CLIENTS: Final = (Reason.PARTITION_UNAVAILABLE, Reason.REQUESTS_FAILING)
 _KNOWN: Final = frozenset(reason.value for reason in Reason)
 
 Entry = dict[str, str]
@@ -198,12 +198,11 @@ def problem_entries(
             {
                 "reason": Reason.BROKERS_NOT_REPORTING.value,
                 "message": f"the operator cannot poll {name_brokers(silent)}, so problems there are unknown",
-                "nextStep": "Check the broker's log, and that the operator may connect to its HTTP port.",
+                "nextStep": Reason.BROKERS_NOT_REPORTING.advice,
             }
         )
-    return sorted(entries, key=lambda entry: (entry["reason"] not in _FAILS_CLIENTS, entry["reason"]))[
-        :MAX_ENTRIES
-    ]
+    entries.sort(key=lambda entry: (not Reason(entry["reason"]).effect.is_unready, entry["reason"]))
+    return entries[:MAX_ENTRIES]
 
 
 def describe(entry: Mapping[str, str]) -> str:
@@ -213,20 +212,16 @@ def describe(entry: Mapping[str, str]) -> str:
 
 def entry_problems(entries: Iterable[Mapping[str, str]]) -> list[Problem]:
     """Return the entries as problems. Only those that fail clients make an object unready."""
-    return [
-        Problem(
-            reason,
-            describe(entry),
-            ready=reason not in _FAILS_CLIENTS,
-            note=reason not in _FAILS_CLIENTS,
-            own_condition=reason is Reason.RECORDS_LOST,
-            shown_in_ready=True,
-            unknown=reason is Reason.BROKERS_NOT_REPORTING,
-        )
-        for entry in entries
-        if entry["reason"] in _KNOWN
-        for reason in [Reason(entry["reason"])]
-    ]
+    problems = []
+    for entry in entries:
+        if entry["reason"] == Reason.INTERNAL_ERROR:
+            # It stands for a newer broker's reason, whose effect on clients is unknown.
+            problems.append(
+                Problem(Reason.INTERNAL_ERROR, describe(entry), Effect.WARNING, Listing.STATUS_PROBLEMS)
+            )
+        elif entry["reason"] in _KNOWN:
+            problems.append(Problem(Reason(entry["reason"]), describe(entry)))
+    return problems
 
 
 def history_fields(

@@ -26,9 +26,10 @@ from strandline_cluster.internal_topics import (
     InternalTopic,
 )
 from strandline_cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
+from strandline_cluster.reasons import Reason
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.slices import Placer, create_slice, patch_slice
 from strandline_operator.controller.world import TopicSets, World
 
@@ -129,5 +130,4 @@ def _lost(name: str, recorded: int, stored: int) -> Problem:
         Reason.PARTITIONS_LOST,
         f"{recorded - stored} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
         f"Restore the PartitionSet objects from a backup; until then {users} cannot be served",
-        stalled=True,
     )

@@ -36,10 +36,11 @@ from strandline_cluster.model import (
     PartitionSet,
     Topic,
 )
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
-from strandline_operator.controller.conditions import Problem, Reason, is_rejected_as_outsider
+from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
 from strandline_operator.controller.elections import (
     ELECTION_BATCH_SIZE,
@@ -96,7 +97,7 @@ _PASS, _ELECT, _DEADLINE, _PREFERRED_LEADERS, _PLACEMENT, _GATHERING, _EARLY_PUR
     Key(CLUSTER, "", "", task)
     for task in ("pass", "elect", "deadline", "leaders", "placement", "gathering", "purge", "statuses")
 )
-_APPLYING = Problem(Reason.APPLYING, "applying the spec to the brokers", ready=True, own_condition=False)
+_APPLYING = Problem(Reason.APPLYING, "applying the spec to the brokers", Effect.CHANGING)
 
 
 class _Platform(NamedTuple):

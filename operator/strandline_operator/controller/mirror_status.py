@@ -10,9 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
 from strandline_cluster.model import Resource
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.conditions import Problem, Reason, conditions, plural
+from strandline_operator.controller.conditions import Problem, conditions, plural
 from strandline_operator.controller.objects import Outcome
 
 # The copier reports at least this often.
@@ -22,6 +23,7 @@ STALE_AFTER_S: Final = 4 * REPORT_INTERVAL_S
 STALLED: Final = "Stalled"
 WAITING: Final = "Waiting"
 NOTE: Final = "Note"
+_EFFECTS: Final = {STALLED: Effect.BLOCKED, WAITING: Effect.WAITING, NOTE: Effect.WARNING}
 PROMOTED: Final = "Promoted"
 _COPIED_FIELDS: Final = {"topics": "topicCount", "lag": "lag", "lagSeconds": "lagSeconds"}
 OPERATOR_FIELDS: Final = ("observedGeneration", "phase", "conditions", *_COPIED_FIELDS)
@@ -40,7 +42,7 @@ def mirror_status(
         status |= {field: report[name] for field, name in _COPIED_FIELDS.items() if name in report}
         if report.get("observedGeneration") != generation:
             message = "the copier has not applied the changed spec yet"
-            found.append(Problem(Reason.APPLYING, message, own_condition=False))
+            found.append(Problem(Reason.APPLYING, message))
         found += map(_problem_of, report.get("findings") or ())
     elif report_age_s > STALE_AFTER_S and not is_down and (report or not found):
         since = f"since {report.get('observedAt')}" if report else "yet"
@@ -48,9 +50,9 @@ def mirror_status(
             f"the copier has not reported {since}, so the lag is unknown; see: kubectl logs "
             f"--namespace {mirror.meta.namespace} deployment/{mirror.meta.name}-mirror"
         )
-        found.append(Problem(Reason.COPIER_NOT_REPORTING, message, ready=True, unknown=True))
+        found.append(Problem(Reason.COPIER_NOT_REPORTING, message))
     elif not found:
-        found.append(Problem(Reason.CREATING, "the copier is starting", own_condition=False))
+        found.append(Problem(Reason.CREATING, "the copier is starting"))
     topics, promoted = plural(report.get("topicCount", 0), "topic"), report.get("promotedTopics", 0)
     status["conditions"] = conditions(
         found,
@@ -64,16 +66,8 @@ def mirror_status(
 
 def _problem_of(finding: Mapping[str, str]) -> Problem:
     # The copier has reasons of its own (`strandline_cli.mirror.status.Reason`).
-    reason, severity = cast(Reason, finding["reason"]), finding["severity"]
-    is_note = severity == NOTE
-    return Problem(
-        reason,
-        finding["message"],
-        stalled=severity == STALLED,
-        ready=is_note,
-        note=is_note,
-        shown_in_ready=is_note,
-    )
+    effect = _EFFECTS.get(finding["severity"], Effect.WAITING)
+    return Problem(cast(Reason, finding["reason"]), finding["message"], effect, Listing.OWN_CONDITION)
 
 
 async def reject_without_kubernetes(_mirror: Resource, _view: ClusterView, _store: ClusterStore) -> Outcome:
@@ -81,4 +75,4 @@ async def reject_without_kubernetes(_mirror: Resource, _view: ClusterView, _stor
     message = (
         "only the operator on Kubernetes starts a copier; run it yourself with: strandline mirror run -f FILE"
     )
-    return Outcome({"phase": "Pending"}, [Problem(Reason.NOT_SUPPORTED, message, stalled=True)])
+    return Outcome({"phase": "Pending"}, [Problem(Reason.NOT_SUPPORTED, message)])

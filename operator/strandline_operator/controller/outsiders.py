@@ -9,9 +9,10 @@ from __future__ import annotations
 import contextlib
 
 from strandline_cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound
 from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.status import status_patch, topic_status
 from strandline_operator.controller.topics import release_only
 from strandline_operator.controller.users import write_status
@@ -40,17 +41,17 @@ async def reject_outsiders(
     def problem(kind: str, fields: str) -> Problem:
         if is_running and cluster is not None and tenant is None and is_requested(cluster, namespace, labels):
             if obstacle := obstacle_of(cluster):
-                return Problem(Reason.TENANCY_SUSPENDED, obstacle, stalled=True)
+                return Problem(Reason.TENANCY_SUSPENDED, obstacle)
             message = (
                 f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
             )
-            return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
+            return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, Effect.WAITING)
         # The message does not reveal whether the Cluster exists.
         message = (
             f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef, or add "
             f"{namespace} to the Cluster's {fields}"
         )
-        return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
+        return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
 
     if not (tenant and tenant.prefix) and (cluster is None or namespace not in cluster.allowed_namespaces):
         await report_to_users(store, namespace, reference, problem(USER, _USER_FIELDS), now_ms)

@@ -17,7 +17,8 @@ from uuid import UUID
 from strandline_cluster import placement, transitions
 from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
 from strandline_cluster.model import NO_LEADER, PartitionState
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_cluster.reasons import Effect, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.world import TopicSets, World
 
@@ -157,7 +158,7 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
     _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
     if first:
         message += f"; waiting for {first}"
-    return Problem(Reason.REASSIGNING, message, ready=has_factor)
+    return Problem(Reason.REASSIGNING, message, Effect.CHANGING if has_factor else Effect.WAITING)
 
 
 def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
@@ -171,7 +172,7 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
         f"a Kafka client has reassigned {count} of {sets.partition_count} partitions to another number of replicas than "
         f"spec.replicas ({factor}); they keep it until they are reassigned again or spec.replicas changes"
     )
-    return [Problem(Reason.REPLICAS_OVERRIDDEN, message, ready=True, note=True)]
+    return [Problem(Reason.REPLICAS_OVERRIDDEN, message)]
 
 
 def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:

@@ -30,10 +30,11 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
 from strandline_operator.controller import balancing, planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
-from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error, plural
+from strandline_operator.controller.conditions import Problem, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
 from strandline_operator.controller.world import TopicSets, World
 
@@ -353,9 +354,9 @@ def _rebalance_conditions(
     phase, message = status.get("phase"), status.get("message", "")
     pending = [failure] if failure is not None else []
     if phase == "Refused":
-        pending.append(Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
+        pending.append(Problem(Reason.SCALE_DOWN_REFUSED, message, Effect.BLOCKED, Listing.SUMMARY))
     elif "completionTime" not in status and rebalance.mode is not RebalanceMode.DRY_RUN:
-        pending.append(Problem(Reason.REBALANCING, message, own_condition=False))
+        pending.append(Problem(Reason.REBALANCING, message, Effect.WAITING, Listing.SUMMARY))
     return conditions(
         pending,
         ready_message=message,

@@ -20,6 +20,7 @@ from strandline_cluster.model import (
     ClusterState,
     Topic,
 )
+from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
@@ -28,12 +29,12 @@ from strandline_cluster.restore_status import (
     RestoreStatus,
 )
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.conditions import Finding, Problem, Reason, name_brokers
+from strandline_operator.controller.conditions import Finding, Problem, name_brokers
 from strandline_operator.controller.world import World
 
 RESTORED: Final = "Restored"
 TOPIC_WAITS: Final = Problem(
-    Reason.RESTORING, "waiting for the Cluster's restore from the bucket", own_condition=False
+    Reason.RESTORING, "waiting for the Cluster's restore from the bucket", listing=Listing.SUMMARY
 )
 _EVENTS: Final = {
     RestorePhase.RESTORING: Reason.RESTORING.value,
@@ -106,12 +107,12 @@ def problems(world: World) -> list[Problem]:
         return []
     if not world.cluster.spec.get("tiering"):
         message = "spec.bootstrap needs a bucket: add spec.tiering, or set spec.bootstrap.fromBucket to Never"
-        return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+        return [Problem(Reason.RESTORE_STALLED, message)]
     status = world.state.restore if world.state is not None else initial_status(world)
     assert status is not None
     message = str(status.fields.get("message", ""))
     if status.phase is RestorePhase.STALLED:
-        return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+        return [Problem(Reason.RESTORE_STALLED, message)]
     return [Problem(Reason.RESTORING, message)]
 
 
@@ -131,7 +132,7 @@ def share_group_problems(world: World) -> list[Problem]:
         "with that version, their start offsets are missing, even after an upgrade. To keep them, restore the old cluster "
         "again with a newer spec.image; otherwise upgrade, and reset the groups before their consumers start"
     )
-    return [Problem(Reason.SHARE_GROUPS_NOT_RESTORED, message, ready=True, note=True, shown_in_ready=True)]
+    return [Problem(Reason.SHARE_GROUPS_NOT_RESTORED, message)]
 
 
 def findings(world: World) -> list[Finding]:

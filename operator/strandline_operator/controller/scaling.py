@@ -30,11 +30,12 @@ from strandline_cluster.model import (
     PartitionState,
     Rebalance,
 )
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.balancing import hot_partitions
-from strandline_operator.controller.conditions import Problem, Reason, name_brokers
+from strandline_operator.controller.conditions import Problem, name_brokers
 from strandline_operator.controller.reassignments import blocker
 from strandline_operator.controller.rebalances import (
     Intent,
@@ -86,7 +87,7 @@ def decide_scaling(world: World) -> Scaling:
     if world.rebalances is None:
         if world.emptied and world.emptied & assigned.by_goals:
             message = "the API server has no Rebalances: kubectl apply --server-side -f crds/"
-            decision.problems.append(Problem(Reason.REBALANCING, message, stalled=True, ready=True))
+            decision.problems.append(Problem(Reason.REBALANCING, message, Effect.CHANGE_BLOCKED))
         return decision
     intent = _intent(world, assigned)
     current = Rebalances(world, intent, decision).decide()
@@ -251,9 +252,9 @@ def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance |
         yield _hidden_progress(world, sorted(world.emptied & assigned.by_deleted))
     elif waiting:
         message = f"nothing is left on {name_brokers(waiting)}; waiting for the brokers to confirm it"
-        yield Problem(Reason.REBALANCING, message, ready=True)
+        yield Problem(Reason.REBALANCING, message)
     elif leaving:
-        yield Problem(Reason.REBALANCING, f"waiting for {name_brokers(leaving)} to stop", ready=True)
+        yield Problem(Reason.REBALANCING, f"waiting for {name_brokers(leaving)} to stop")
 
 
 def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
@@ -272,12 +273,12 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
             f"the last copies of deleted topics are on {name_brokers(brokers)} until {until}; they move when every "
             "broker has been upgraded, or when they are undeleted (strandline.io/undelete)"
         )
-        return Problem(Reason.REBALANCING, message, ready=True)
+        return Problem(Reason.REBALANCING, message)
     message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(left)}"
     rank, cause = min(blocker(world, name, state) for _, name, state in left)
     if cause:
         message += f"; waiting for {cause}" + (f", at most until the purge at {until}" if rank == 0 else "")
-    return Problem(Reason.REBALANCING, message, ready=True)
+    return Problem(Reason.REBALANCING, message)
 
 
 def _progress(current: Rebalance) -> Problem:
@@ -286,10 +287,10 @@ def _progress(current: Rebalance) -> Problem:
     what = f"emptying {name_brokers(emptied)}" if emptied else "spreading partitions over all brokers"
     if status.get("phase") == "Refused":
         message = f"{what} is not possible: {status['message']}"
-        return Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, ready=True, shown_in_ready=True)
+        return Problem(Reason.SCALE_DOWN_REFUSED, message)
     if current.plan is None:
-        return Problem(Reason.REBALANCING, f"{what}: a plan is being computed", ready=True)
+        return Problem(Reason.REBALANCING, f"{what}: a plan is being computed")
     message = f"{what}: {status.get('message', '')}"
     if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
         message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"
-    return Problem(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True)
+    return Problem(Reason.REBALANCING, f"{message} (Rebalance {current.name})")

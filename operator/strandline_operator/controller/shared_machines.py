@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from strandline_cluster.reasons import Reason
 from strandline_cluster.transitions import target_of
-from strandline_operator.controller.conditions import Problem, Reason, first_names, name_brokers
+from strandline_operator.controller.conditions import Problem, first_names, name_brokers
 from strandline_operator.controller.world import World
 
 
@@ -28,7 +29,7 @@ def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
     else:
         advice = "There are enough machines: apply a Rebalance with mode Run (strandline rebalance --run)"
     message = f"partitions of {first_names(sorted(topics), 3)} have two replicas on one machine. {advice}"
-    yield Problem(Reason.MACHINES_SHARED, message, ready=True, note=True)
+    yield Problem(Reason.MACHINES_SHARED, message)
 
 
 def _affected_topics(world: World, machine_of: Mapping[int, str]) -> Iterator[tuple[str, int]]:

@@ -24,6 +24,7 @@ from strandline_cluster.model import (
     PartitionState,
     Topic,
 )
+from strandline_cluster.reasons import POSITIVE, Effect, Reason
 from strandline_cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller import health, restore, suspension
 from strandline_operator.controller.actions import Notice, Patch, Priority
@@ -31,7 +32,6 @@ from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import (
     Finding,
     Problem,
-    Reason,
     conditions,
     first_names,
     name_brokers,
@@ -52,8 +52,6 @@ from strandline_operator.controller.world import TopicSets, World
 REACHABLE: Final = "TieringReachable"
 PROTECTED: Final = "TieringProtected"
 DISK_PRESSURE: Final = "DiskPressure"
-POSITIVE: Final = (REACHABLE, PROTECTED)
-"""The conditions for which True is the healthy status."""
 UPLOADS_PENDING: Final = "UploadsPending"
 _PENDING: Final = (
     "nothing is in the bucket yet: a segment is uploaded when it is full, or reaches segment.ms or "
@@ -62,9 +60,7 @@ _PENDING: Final = (
 BUCKET_UNUSABLE: Final = "BucketUnusable"
 _UNPROTECTED: Final = (Reason.UPLOADS_FAILING, Reason.OBJECT_DAMAGED, Reason.SUPERSEDED)
 _THROTTLED: Final = "ProducersThrottled"
-_NO_READY_POD: Final = Problem(
-    Reason.WAITING_FOR_BROKERS, "the bootstrap Service has no ready pod yet", own_condition=False
-)
+_NO_READY_POD: Final = Problem(Reason.WAITING_FOR_BROKERS, "the bootstrap Service has no ready pod yet")
 _NAMED_BROKERS: Final = 5
 # The reasons of the Events for each of the bucket's conditions: when it turns bad, and when it turns good.
 _EVENTS: Final = {
@@ -211,7 +207,7 @@ def partition_problems(counts: Counts) -> list[Problem]:
         problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, describe(counts.under_min_isr, what)))
     if counts.under_replicated:
         message = describe(counts.under_replicated, "have replicas that are not in sync")
-        problems.append(Problem(Reason.PARTITIONS_UNDER_REPLICATED, message, note=True))
+        problems.append(Problem(Reason.PARTITIONS_UNDER_REPLICATED, message))
     return problems
 
 
@@ -237,7 +233,7 @@ def topic_status(
         status |= {"replicas": replication_factor(sets.head), **counts.status_fields()}
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))
     elif not found:
-        found.append(Problem(Reason.CREATING, "partitions are being created", own_condition=False))
+        found.append(Problem(Reason.CREATING, "partitions are being created"))
     status["conditions"] = conditions(
         suspension.topic_problems(world, found),
         ready_message="every partition has a leader",
@@ -288,7 +284,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
     missing = set(range(cluster.replicas)).difference(world.live_by_id)
     planned = _planned_absences(world, missing, others)
     problems = [
-        replace(one, ready=True, shown_in_ready=True)
+        replace(one, effect=Effect.NEEDS_ACTION if one.effect.is_stalled else Effect.DEGRADED)
         if one.reason is Reason.PODS_NOT_RUNNING and one.broker in planned
         else one
         for one in others
@@ -304,13 +300,15 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
     if missing:
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
         ready = missing <= planned
-        problems.append(Problem(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
+        problems.append(
+            Problem(Reason.WAITING_FOR_BROKERS, headcount, Effect.CHANGING if ready else Effect.WAITING)
+        )
     if not world.bootstrap_ready:
         problems.append(_NO_READY_POD)
     # A Rebalance reports more detail, and this condition would flip twice for each of its moves.
     if counts.reassigning and not any(problem.reason is Reason.REBALANCING for problem in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
-        problems.append(Problem(Reason.REASSIGNING, message, ready=True))
+        problems.append(Problem(Reason.REASSIGNING, message, Effect.CHANGING))
     status: dict[str, Any] = {
         "observedGeneration": cluster.meta.generation,
         "replicas": world.known_brokers,
@@ -380,7 +378,7 @@ def _access_problems(world: World) -> Iterator[Problem]:
             f"{name_brokers(ignoring)}: an older version ignores spec.authorization, so every client may do "
             "everything; set spec.image to a newer one"
         )
-        yield Problem(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, shown_in_ready=True)
+        yield Problem(Reason.ACCESS_RULES_IGNORED, message)
 
 
 def _stuck_transactions(world: World) -> Iterator[Problem]:
@@ -396,7 +394,7 @@ def _stuck_transactions(world: World) -> Iterator[Problem]:
             f"{'; '.join(reports[:_NAMED_BROKERS])}. A transactional id is unusable until all its partitions accept "
             "writes: bring their brokers back, or restore a missing PartitionSet"
         )
-        yield Problem(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, shown_in_ready=True)
+        yield Problem(Reason.TRANSACTIONS_STUCK, message)
 
 
 def _has_tiering(world: World) -> bool:
@@ -439,7 +437,7 @@ def _unless_reported(finding: Finding, entries: Sequence[health.Entry], reasons:
 def bucket_problems(world: World) -> list[Problem]:
     """Return the bucket's problems that make the Cluster unready."""
     return [
-        Problem(Reason.PRODUCERS_REFUSED, finding.message, own_condition=False)
+        Problem(Reason.PRODUCERS_REFUSED, finding.message)
         for finding in _disk_pressure(world)
         if finding.reason == Reason.PRODUCERS_REFUSED
     ]
@@ -467,7 +465,7 @@ def topic_problems(problems: Iterable[TierProblem]) -> list[Problem]:
         else:
             reason = Reason.TIERING_STUCK
             message = f"partition {one.partition} is no longer tiered: {one.message}; see docs/operations.md#tieringstuck"
-        found.append(Problem(reason, message, note=True, shown_in_ready=True))
+        found.append(Problem(reason, message, Effect.WARNING))
     return found
 
 

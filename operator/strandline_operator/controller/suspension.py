@@ -27,9 +27,10 @@ from strandline_cluster.flush import (
 )
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, ClusterState
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.suspension import Suspension, SuspensionPhase
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.conditions import Problem, Reason, name_brokers, plural
+from strandline_operator.controller.conditions import Problem, name_brokers, plural
 from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.world import World, is_paused
 
@@ -285,12 +286,15 @@ def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]
         message = "the brokers are stopped; set spec.suspended to false to wake them"
         if world.cluster.spec.get("tiering") and world.leases:
             message += f"; {describe_flush(world.state, suspension)}"
-        return _instead_of_expected(Problem(Reason.SUSPENDED, message, idle=True), problems)
+        return _instead_of_expected(Problem(Reason.SUSPENDED, message), problems)
     if suspension.phase == SuspensionPhase.STOPPING:
         return _instead_of_expected(Problem(Reason.SUSPENDING, "waiting for the brokers to stop"), problems)
     if world.cluster.suspended and not is_paused(world.cluster.meta):
         message = "the brokers stop after a flush; status.flush shows its progress"
-        return [Problem(Reason.SUSPENDING, message, ready=bool(world.live), shown_in_ready=True), *problems]
+        return [
+            Problem(Reason.SUSPENDING, message, Effect.DEGRADED if world.live else Effect.WAITING),
+            *problems,
+        ]
     if suspension.phase not in (SuspensionPhase.SUSPENDED, SuspensionPhase.WAKING):
         return list(problems)
     if _is_overdue(world):
@@ -304,8 +308,8 @@ def topic_problems(world: World, problems: Sequence[Problem]) -> list[Problem]:
     """Return a Topic's problems, with the suspension in place of the problems that it explains."""
     if world.suspension.is_stopped:
         message = f"Cluster {world.cluster_name} is suspended; its brokers apply this Topic when they wake"
-        return _instead_of_expected(Problem(Reason.SUSPENDED, message, idle=True), problems)
-    is_unready = any(_is_expected(one) and not (one.ready or one.note) for one in problems)
+        return _instead_of_expected(Problem(Reason.SUSPENDED, message), problems)
+    is_unready = any(_is_expected(one) and one.effect.is_unready for one in problems)
     if is_unready and world.suspension.brokers and not world.settled:
         return _instead_of_expected(
             Problem(Reason.WAKING, f"Cluster {world.cluster_name} is waking"), problems
@@ -320,7 +324,7 @@ def _is_overdue(world: World) -> bool:
 
 
 def _is_expected(problem: Problem) -> bool:
-    return problem.reason in _EXPECTED and not problem.stalled
+    return problem.reason in _EXPECTED and not problem.effect.is_stalled
 
 
 def _instead_of_expected(first: Problem, problems: Sequence[Problem]) -> list[Problem]:

@@ -15,9 +15,10 @@ from strandline_cluster.model import (
     TOPIC,
     Topic,
 )
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Confinement, Usage
 from strandline_operator.controller.actions import Action, Delete, Patch
-from strandline_operator.controller.conditions import Problem, Reason, first_names
+from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.controller.world import World
 
 _NAMED_NAMESPACES: Final = 5
@@ -58,14 +59,14 @@ def record_owners(world: World, name: str) -> Iterator[Action]:
 def admission_problem(world: World, topic: Topic) -> Problem | None:
     """Return why tenancy rejects a Topic."""
     if topic.is_foreign and world.tenancy.obstacle:
-        return Problem(Reason.TENANCY_SUSPENDED, world.tenancy.obstacle, stalled=True)
+        return Problem(Reason.TENANCY_SUSPENDED, world.tenancy.obstacle)
     tenants = world.tenancy.tenants
     message = tenancy.topic_rejection(tenants, topic, world.recorded_owner(topic.topic_name))
     if not message:
         return None
     tenant = tenants.get(topic.meta.namespace)
     is_outside = tenant is not None and not topic.topic_name.startswith(tenant.prefix)
-    return Problem(Reason.OUTSIDE_TENANT if is_outside else Reason.RESOURCE_CONFLICT, message, stalled=True)
+    return Problem(Reason.OUTSIDE_TENANT if is_outside else Reason.RESOURCE_CONFLICT, message, Effect.BLOCKED)
 
 
 def remove_superseded(topic: Topic) -> Iterator[Action]:
@@ -149,7 +150,7 @@ def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[
         ),
     ):
         if message:
-            yield Problem(reason, str(message), ready=True, note=True, shown_in_ready=True)
+            yield Problem(reason, str(message), Effect.WARNING)
 
 
 def _some(items: list[str], separator: str) -> str:

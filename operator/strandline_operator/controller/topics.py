@@ -39,11 +39,12 @@ from strandline_cluster.model import (
     derive_topic_id,
 )
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
-from strandline_operator.controller.conditions import Problem, Reason, first_names, plural
+from strandline_operator.controller.conditions import Problem, first_names, plural
 from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
@@ -86,22 +87,16 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     owner = world.owner(topic.topic_name)
     if topic.deleting:
         outcome.actions += decide_deletion(world, topic, is_owner=owner is topic)
-        outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
+        outcome.problems.append(Problem(Reason.DELETING, "being deleted"))
         return outcome
     if owner is not None and owner is not topic:
         if topic.is_placeholder and not owner.is_foreign:
             outcome.actions += remove_superseded(topic)
-        outcome.problems.append(
-            Problem(
-                Reason.RESOURCE_CONFLICT,
-                _conflict_message(topic, owner),
-                stalled=True,
-            )
-        )
+        outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, _conflict_message(topic, owner)))
         return outcome
     if world.cluster is None:
         message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
-        outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True))
+        outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message))
         return outcome
     sets = world.live_sets(topic.topic_name)
     if (preparation := _prepare(world, topic, sets)) is not None:
@@ -174,10 +169,10 @@ def _reject_internal(topic: Topic, outcome: Outcome) -> None:
     """Reject a Topic with an internal name, which only a store without a schema accepts. The real topic is not touched."""
     if topic.deleting:
         outcome.actions += release_only(topic)
-        outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
+        outcome.problems.append(Problem(Reason.DELETING, "being deleted"))
         return
     message = f"{topic.topic_name} is internal and created with the Cluster; delete this Topic, which changes nothing"
-    outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
+    outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message))
 
 
 def _update(
@@ -200,7 +195,6 @@ def _update(
                 Reason.NOT_SUPPORTED,
                 f"the topic has {sets.partition_count} partitions, which cannot become {wanted} without losing records; "
                 f"set spec.partitions to {sets.partition_count}",
-                stalled=True,
             )
         )
     complete = [slice_.slice_index for slice_ in sets.slices] == list(range(len(sets.slices)))
@@ -260,7 +254,6 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
         f"{recorded - present} of {recorded} partitions are no longer in the store, but the topic was not deleted; "
         "brokers keep their records. Restore the PartitionSet objects from a backup; or, to give the records up, set "
         "deletionPolicy Delete, delete this Topic and apply it again, which creates an empty topic",
-        stalled=True,
     )
 
 
@@ -341,7 +334,7 @@ def _effective_config(
             tiering=cluster_settings.has_tiering(world),
         )
     except topic_config.InvalidTopicConfig as error:
-        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}"))
         return None
     # A cluster-wide default above the factor is allowed, because the effective value never exceeds the replica count.
     needed = int(own.get("min.insync.replicas", "1"))
@@ -350,7 +343,6 @@ def _effective_config(
             Problem(
                 Reason.INVALID_CONFIG,
                 f"spec.config: min.insync.replicas is {needed}, and spec.replicas {topic.replicas}; lower it to that",
-                stalled=True,
             )
         )
         return None
@@ -358,7 +350,7 @@ def _effective_config(
         return {**defaults, **own}
     rejection = tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated)
     if rejection := rejection or tenancy.policy_rejection(tenant, {**defaults, **own}):
-        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}", stalled=True))
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}"))
         return None
     return tenancy.cap_retention(tenant, {**defaults, **own})
 
@@ -376,7 +368,7 @@ def _with_mirror_settings(
     if sets is None and not world.settled:
         return config  # nothing is created before the brokers have announced their format versions
     if rejection := mirror_rejection(config, stored if sets is not None else None, world.format_version):
-        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {rejection}", stalled=True))
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {rejection}"))
         return None
     others = {name: text for name, text in config.items() if name not in MIRROR_SETTINGS}
     return others | mirror_settings(config) | stored
@@ -387,7 +379,7 @@ def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[i
     try:
         return parse_assignment(topic.meta.annotations.get(ANNOTATION_REPLICA_ASSIGNMENT, "{}"))
     except ValueError as error:
-        problems.append(Problem(Reason.INVALID_CONFIG, str(error), stalled=True))
+        problems.append(Problem(Reason.INVALID_CONFIG, str(error)))
         return None
 
 
@@ -401,10 +393,10 @@ def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
             f"{factor} replicas are requested, but the Cluster has {plural(configured, 'broker')}; lower spec.replicas "
             "or add brokers"
         )
-        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message, stalled=True))
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message))
     else:
         message = f"new partitions need {plural(factor, 'broker')}, and {len(usable)} of {configured} run"
-        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message))
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message, Effect.WAITING))
     return False
 
 
@@ -419,10 +411,10 @@ def _has_room(
 ) -> bool:
     """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's."""
     if tenant is not None and (rejection := placer.tenant_rejection(tenant, more, is_undelete=is_undelete)):
-        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection, stalled=True))
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection))
         return False
     if factor is not None and (rejection := placer.room.take(more.partitions, factor)):
-        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection, stalled=True))
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection))
         return False
     if tenant is not None:
         placer.count_for(tenant, more)
@@ -436,12 +428,12 @@ def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problem
     )
     rejection = placer.room.reserve_replicas(missing)
     if rejection:
-        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection, stalled=True))
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection))
     return not rejection
 
 
 def _creating() -> Problem:
-    return Problem(Reason.CREATING, "partitions are being created", own_condition=False)
+    return Problem(Reason.CREATING, "partitions are being created")
 
 
 def _waiting_for_brokers(world: World) -> Problem:
@@ -449,7 +441,6 @@ def _waiting_for_brokers(world: World) -> Problem:
     return Problem(
         Reason.WAITING_FOR_BROKERS,
         f"{len(world.live)} of {expected} brokers run; new partitions are placed when all do, or shortly after",
-        own_condition=False,
     )
 
 
@@ -565,7 +556,7 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
             f'no deleted topic {topic.topic_name} has the id "{request}"; {offer}. Without {ANNOTATION_UNDELETE} a new, '
             "empty topic is created"
         )
-        return [Problem(Reason.NOT_UNDELETED, message, stalled=True)]
+        return [Problem(Reason.NOT_UNDELETED, message, Effect.BLOCKED)]
     if request in _YES:
         # A topic whose id does not derive from this object was undeleted or adopted.
         is_new = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
@@ -580,7 +571,7 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
         f"{ANNOTATION_UNDELETE}. The records of this topic are then purged after its grace period, so copy the ones that "
         "you need first"
     )
-    return [Problem(Reason.NOT_UNDELETED, message, ready=True, note=True)]
+    return [Problem(Reason.NOT_UNDELETED, message)]
 
 
 def _undelete_request(topic: Topic) -> str | None:

@@ -22,9 +22,10 @@ from strandline_broker.security.users import (
     derive,
 )
 from strandline_cluster.model import User
+from strandline_cluster.reasons import Reason
 from strandline_cluster.store import StoreError
 from strandline_cluster.user_credentials import UserEntry
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
 
 CA_KEY: Final = "ca.crt"
@@ -148,10 +149,10 @@ async def sync_password(
             return Login(current, store_problem(f"Secret {connection.tls_secret}", connection.ca_error))
         return Login(await _credential(passwords, user, connection, stored, current))
     except ForeignSecretError as error:
-        return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error), stalled=True))
+        return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error)))
     except ValueError as error:
         message = f"{place}: {error}; change it, or delete it for a new one"
-        return Login(current, Problem(Reason.INVALID_CONFIG, message, stalled=True))
+        return Login(current, Problem(Reason.INVALID_CONFIG, message))
     except StoreError as error:
         return Login(current, store_problem(place, error))
 

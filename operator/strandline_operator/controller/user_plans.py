@@ -31,10 +31,11 @@ from strandline_cluster import acl, tenancy
 from strandline_cluster.acl import AclRule, PatternType, Permission
 from strandline_cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
 from strandline_cluster.quotas import Quota
+from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import Invalid, StoreError, Unavailable
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
-from strandline_operator.controller.conditions import Problem, Reason, rejection
+from strandline_operator.controller.conditions import Problem, rejection
 
 MANAGED_BY: Final = f"{USER}/"
 ANNOTATION_USER_UID: Final = f"{GROUP}/user-uid"
@@ -169,7 +170,11 @@ def store_problem(what: str, error: StoreError) -> Problem:
     """Return the condition for a failed request. The condition is stalled if a retry alone cannot help."""
     if isinstance(error, Invalid) or (isinstance(error, Unavailable) and error.denied):
         return rejection(what, str(error))
-    return Problem(Reason.APPLYING, f"a request for {what} failed and will be retried: {error}")
+    return Problem(
+        Reason.APPLYING,
+        f"a request for {what} failed and will be retried: {error}",
+        listing=Listing.OWN_CONDITION,
+    )
 
 
 # -- the spec of one User --
@@ -227,15 +232,15 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
             )
         return Plan(owner, user, user.username if user.has_password else None, rules, quotas(user))
     except MALFORMED as error:
-        return Plan(owner, user, problem=Problem(Reason.INVALID_CONFIG, str(error), stalled=True))
+        return Plan(owner, user, problem=Problem(Reason.INVALID_CONFIG, str(error)))
 
 
 def _tenant_problem(confinement: Confinement, username: str, rules: Iterable[AclRule]) -> Problem | None:
     if confinement.obstacle:
-        return Problem(Reason.TENANCY_SUSPENDED, confinement.obstacle, stalled=True)
+        return Problem(Reason.TENANCY_SUSPENDED, confinement.obstacle)
     rejections = (tenancy.rule_rejection(confinement, rule) for rule in rules)
     message = tenancy.identity_rejection(confinement, username) or next(filter(None, rejections), "")
-    return Problem(Reason.OUTSIDE_TENANT, message, stalled=True) if message else None
+    return Problem(Reason.OUTSIDE_TENANT, message) if message else None
 
 
 def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement | None = None) -> Plan:
@@ -251,13 +256,13 @@ def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement |
             f"a Kafka client has created ACLs for {user.username}, which a tenant must not acquire with a new password; "
             "choose another username, or ask the Cluster's author to remove these ACLs"
         )
-        return _keep_last_valid(owner, user, stored, Problem(Reason.OUTSIDE_TENANT, message, stalled=True))
+        return _keep_last_valid(owner, user, stored, Problem(Reason.OUTSIDE_TENANT, message))
     if is_new_login and client_key(user.username) in (stored.credentials or {}):
         message = (
             f"a Kafka client created the user {user.username}, whose password stays valid: choose another username, or "
             "remove that user first with: strandline users remove NAME --server HOST:PORT"
         )
-        return _keep_last_valid(owner, user, stored, Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
+        return _keep_last_valid(owner, user, stored, Problem(Reason.RESOURCE_CONFLICT, message))
     return plan
 
 
@@ -324,7 +329,7 @@ def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[s
                 f"tenant {tenant.namespace} may have {limit} Users; delete one, or ask the Cluster's author to raise "
                 "limits.users"
             )
-            problem = Problem(Reason.TENANT_LIMIT_EXCEEDED, message, stalled=True)
+            problem = Problem(Reason.TENANT_LIMIT_EXCEEDED, message)
             plans[key] = Plan(plans[key].owner, users[key], problem=problem)
 
 
@@ -411,7 +416,7 @@ def _conflict(user: User, holder: User | None) -> Problem:
         )
         is_older = holder.meta.creation_timestamp <= user.meta.creation_timestamp
         fact = f"User {holder.name}{place} {'is older and' if is_older else 'already'} has the name {user.username}"
-    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}; give one of them another username", stalled=True)
+    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}; give one of them another username")
 
 
 # -- the next write --

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from strandline_cluster.acl import AclRule, Permission
 from strandline_cluster.model import ACCESS_RULES, LABEL_CLUSTER, AccessRules, Object
+from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.user_credentials import (
     TooManyUsersError,
@@ -26,7 +27,7 @@ from strandline_cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,
     ANNOTATION_USERNAME,
@@ -54,6 +55,7 @@ _CREDENTIALS: Final = "the credentials of users"
 _WAITING: Final = Problem(
     Reason.APPLYING,
     "waiting until the ACLs of other Users are stored and revoked credentials are removed; see the operator's log",
+    listing=Listing.OWN_CONDITION,
 )
 _Result = TypeVar("_Result")
 
@@ -224,14 +226,14 @@ class Enforcement:
         try:
             await change_credentials(self._store, self._cluster, decide)
         except TooManyUsersError as error:
-            problem = Problem(Reason.REQUEST_REFUSED, str(error), stalled=True)
+            problem = Problem(Reason.REQUEST_REFUSED, str(error))
         except StoreError as error:
             problem = self._failed(_CREDENTIALS, error)
         else:
             self.problems |= dict.fromkeys(taken, _WAITING)
             self.needs_retry |= bool(taken)
             return
-        if len(batch) == 1 or not problem.stalled:
+        if len(batch) == 1 or not problem.effect.is_stalled:
             self.problems |= dict.fromkeys(batch, problem)
             return
         items = list(batch.items())

@@ -22,12 +22,12 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
+from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.view import Change, ClusterCache, ClusterView
 from strandline_operator.controller.conditions import (
     Problem,
-    Reason,
     conditions,
     internal_error,
     is_rejected_as_outsider,
@@ -250,12 +250,16 @@ class UserController:
             connection = self._connection(cluster)
         except MALFORMED as error:
             message = f"spec.listeners of Cluster {self._cluster} is invalid ({error!r}): correct it"
-            return Problem(Reason.NO_LISTENER, message, stalled=True)
+            return Problem(Reason.NO_LISTENER, message)
         if connection is None:
             message = f"Cluster {self._cluster} has no listener for passwords: {self._passwords.advice}"
-            return Problem(Reason.NO_LISTENER, message, stalled=True)
+            return Problem(Reason.NO_LISTENER, message)
         if not connection.bootstrap:
-            return Problem(Reason.CREATING, "waiting for the address of the listener for passwords")
+            return Problem(
+                Reason.CREATING,
+                "waiting for the address of the listener for passwords",
+                listing=Listing.OWN_CONDITION,
+            )
         return connection
 
     async def _logins(self, enforcement: Enforcement, keys: list[str], cluster: Cluster) -> dict[str, Login]:

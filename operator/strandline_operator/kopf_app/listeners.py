@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 
 from strandline_cluster.kubernetes_api import Denied, NotServed
 from strandline_cluster.model import LABEL_CLUSTER, Object
-from strandline_operator.controller.conditions import Problem, Reason, first_names
+from strandline_cluster.reasons import Effect, Reason
+from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.exposure import open_to
@@ -57,7 +58,7 @@ def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]
     else:
         return
     message = f"clients outside the Kubernetes cluster can connect without credentials to {target}"
-    yield Problem(Reason.UNAUTHENTICATED_LISTENER, message, ready=True, note=True)
+    yield Problem(Reason.UNAUTHENTICATED_LISTENER, message)
 
 
 def closing_problems(services: Sequence[str]) -> Iterator[Problem]:
@@ -66,20 +67,16 @@ def closing_problems(services: Sequence[str]) -> Iterator[Problem]:
         message = (
             f"brokers keep their authentication until Service {first_names(services)} is updated or gone"
         )
-        yield Problem(Reason.ROLLING_UPDATE, message, ready=True)
+        yield Problem(Reason.ROLLING_UPDATE, message)
 
 
 def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacle: str) -> Iterator[Problem]:
     """Yield why clients cannot connect through a gateway. The Cluster stays ready, because its brokers work."""
-
-    def problem(message: str, *, stalled: bool) -> Problem:
-        return Problem(Reason.ROUTES_NOT_READY, message, stalled=stalled, ready=True, shown_in_ready=True)
-
     waiting = []
     for wanted in tls_routes(blueprint):
         name, route = wanted["metadata"]["name"], observed.get(key_of(wanted))
         if obstacle:
-            yield problem(f"TLSRoute {name} cannot be created: {obstacle}", stalled=True)
+            yield Problem(Reason.ROUTES_NOT_READY, f"TLSRoute {name} cannot be created: {obstacle}")
             return
         if route is None:
             continue  # The rejection of the write is reported.
@@ -88,7 +85,9 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             if condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False":
                 reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON]
                 advice = "correct the listener's parentRefs and host names, or the Gateway"
-                yield problem(f"the gateway rejects TLSRoute {name} ({reason}); {advice}", stalled=True)
+                yield Problem(
+                    Reason.ROUTES_NOT_READY, f"the gateway rejects TLSRoute {name} ({reason}); {advice}"
+                )
                 return
         accepted = sum(
             condition["type"] == "Accepted" and condition["status"] == "True" for condition in conditions
@@ -97,7 +96,11 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             waiting.append(name)
     if waiting:
         message = f"waiting for the gateway to accept TLSRoute {first_names(waiting)}"
-        yield problem(f"{message}; check that the Gateway in parentRefs exists", stalled=False)
+        yield Problem(
+            Reason.ROUTES_NOT_READY,
+            f"{message}; check that the Gateway in parentRefs exists",
+            Effect.DEGRADED,
+        )
 
 
 def _current_conditions(route: Object) -> list[Object]:

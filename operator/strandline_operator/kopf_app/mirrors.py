@@ -18,9 +18,10 @@ from typing import Any, Final, NamedTuple
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import CLUSTER, MIRROR, Cluster, Object, Resource
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import Problem, Reason, rejection
+from strandline_operator.controller.conditions import Problem, rejection
 from strandline_operator.controller.mirror_status import OPERATOR_FIELDS, REPORT_INTERVAL_S, mirror_status
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.kopf_app.metrics import Observed, ObservedByCluster
@@ -133,7 +134,7 @@ class Mirrors:
         except StoreError as error:
             logger.info("Mirror %s/%s is not reconciled yet: %s", key.namespace, key.name, error)
             return Result(retry=True)
-        is_waiting = any(not problem.idle for problem in problems)
+        is_waiting = any(problem.effect is not Effect.IDLE for problem in problems)
         return Result(requeue_after_s=_WAITING_POLL_S if is_waiting else REPORT_INTERVAL_S)
 
     def _report_time(self, key: Key, mirror: Resource, *, waiting: bool) -> float:
@@ -152,7 +153,7 @@ class Mirrors:
             cluster = Cluster.from_object(await store.get(CLUSTER, mirror.cluster))
         except NotFound:
             message = f"there is no Cluster {mirror.cluster} in this namespace; a Mirror must be in its Cluster's namespace"
-            return [Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True)]
+            return [Problem(Reason.CLUSTER_NOT_FOUND, message)]
         if problem := self._spec_problem(mirror, cluster, namespace):
             return [problem]
         name = child_name(mirror.meta.name)
@@ -176,7 +177,7 @@ class Mirrors:
                 return [_conflict(observed[step.kind, name])]
         if is_suspended(cluster):
             message = f"Cluster {cluster.name} is suspended; the copy resumes when it wakes"
-            return [Problem(Reason.SUSPENDED, message, idle=True)]
+            return [Problem(Reason.SUSPENDED, message)]
         pods, _ = await self._client.list("Pod", namespace, {LABEL_MIRROR: mirror.meta.name})
         return _pod_problems(found["Deployment"] or {}, pods)
 
@@ -185,15 +186,19 @@ class Mirrors:
             message = (
                 "spec.source is missing; set source.secretName to a Secret with the key client.properties"
             )
-            return Problem(Reason.INVALID_CONFIG, message, stalled=True)
+            return Problem(Reason.INVALID_CONFIG, message)
         if not mirror.spec.get("target") and open_address(cluster, namespace, self._settings) is None:
             message = (
                 f"Cluster {cluster.name} has no ClusterIP listener without TLS and authentication; set "
                 "target.secretName to the Secret of a User"
             )
-            return Problem(Reason.NO_LISTENER, message, stalled=True)
+            return Problem(Reason.NO_LISTENER, message)
         if not cluster.status.get("clusterId"):
-            return Problem(Reason.WAITING_FOR_BROKERS, f"Cluster {cluster.name} has not started yet")
+            return Problem(
+                Reason.WAITING_FOR_BROKERS,
+                f"Cluster {cluster.name} has not started yet",
+                listing=Listing.OWN_CONDITION,
+            )
         return None
 
 
@@ -201,9 +206,9 @@ def _conflict(obj: Object) -> Problem:
     what = f"{obj['kind']} {obj['metadata']['name']}"
     if any(owner.get("kind") == MIRROR for owner in obj["metadata"].get("ownerReferences") or ()):
         message = f"{what} of the former Mirror of this name is still being removed"
-        return Problem(Reason.CREATING, message, own_condition=False)
+        return Problem(Reason.CREATING, message)
     message = f"{what} exists and belongs to another owner; remove it, or give the Mirror another name"
-    return Problem(Reason.RESOURCE_CONFLICT, message, stalled=True)
+    return Problem(Reason.RESOURCE_CONFLICT, message)
 
 
 def _pod_problems(deployment: Object, pods: list[Object]) -> list[Problem]:

@@ -25,11 +25,12 @@ from strandline_cluster.model import (
     Topic,
     cluster_state_name,
 )
+from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.tenancy import Labels, recorded_tenants, uses_selectors
 from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.outsiders import reject_outsiders, report_to_users
 from strandline_operator.controller.user_writes import Enforcement
@@ -126,7 +127,7 @@ class Orphans:
                 topics.append(topic)
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
         message = f"there is no Cluster {cluster_name} in this namespace; create it, or recreate this User"
-        problem = Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
+        problem = Problem(Reason.CLUSTER_NOT_FOUND, message)
         clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
         await report_to_users(
             store, namespace, (namespace, cluster_name), problem, time.time_ns() // 1_000_000

@@ -24,18 +24,13 @@ from strandline_cluster.model import (
     ClusterState,
     Object,
 )
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.view import Change
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import (
-    Problem,
-    Reason,
-    is_namespace_terminating,
-    plural,
-    rejection,
-)
+from strandline_operator.controller.conditions import Problem, is_namespace_terminating, plural, rejection
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
@@ -122,8 +117,7 @@ _PAUSED: Final = Problem(
     Reason.PAUSED,
     "the objects of this Cluster are not updated, and its brokers are not restarted; elections continue. Remove the "
     f"annotation {ANNOTATION_PAUSED} to resume",
-    ready=True,
-    note=True,
+    Effect.NOTE,
 )
 
 
@@ -321,7 +315,7 @@ class ResourceLoop:
         with_pod = (
             state is not None
             and bool(blueprint.cluster.spec.get("tiering"))
-            and not any(one.stalled for one in problems)
+            and not any(one.effect.is_stalled for one in problems)
         )
         desired, _ = await self._observe_desired(
             blueprint, restore_children(blueprint, with_pod=with_pod), observed
@@ -628,18 +622,18 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
             f"({', '.join(blueprint.settings.rack_keys)}), so brokers have no rack; add it to the operator's value "
             "brokers.rackKeys, or use another label"
         )
-        yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message, stalled=True, ready=True)
+        yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message)
     problems = chosen_settings(blueprint.cluster.spec).problems
     if problems:
         message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without these settings)"
-        yield Problem(Reason.INVALID_CONFIG, message, stalled=True, ready=True)
+        yield Problem(Reason.INVALID_CONFIG, message, Effect.CHANGE_BLOCKED)
     for one in blocked:
         if one.leaving:
             message = f"{one.kind} {one.name} of the former Cluster of this name is still being removed"
-            yield Problem(Reason.CREATING, message, own_condition=False)
+            yield Problem(Reason.CREATING, message)
         else:
             message = f"{one.kind} {one.name} exists and belongs to another owner; remove or rename it"
-            yield Problem(Reason.RESOURCE_CONFLICT, message, stalled=True)
+            yield Problem(Reason.RESOURCE_CONFLICT, message)
 
 
 def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Problem]:
@@ -652,10 +646,12 @@ def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Pr
     if template.rejected:
         effect = "The brokers keep their current spec" if serving else "No broker starts"
         message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
-        yield Problem(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, shown_in_ready=True)
+        yield Problem(
+            Reason.POD_TEMPLATE_REJECTED, message, Effect.NEEDS_ACTION if serving else Effect.BLOCKED
+        )
     if template.ignored:
         message = f"ignored in spec.pod: {listed(template.ignored)}"
-        yield Problem(Reason.POD_FIELDS_IGNORED, message, ready=True, note=True)
+        yield Problem(Reason.POD_FIELDS_IGNORED, message)
 
 
 def removing(state: ClusterState | None) -> list[int]:
@@ -683,12 +679,12 @@ def removals(
                 f"{deadline}. Bring the node back, or if it is powered off, run: kubectl taint node {node} "
                 "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
             )
-            yield Problem(Reason.REBALANCING, message, stalled=True, ready=True, shown_in_ready=True)
+            yield Problem(Reason.REBALANCING, message, Effect.NEEDS_ACTION)
     names = ", ".join(map(blueprint.pod_name, sorted(ids)))
     message = f"waiting for the pods of removed brokers to terminate: {names}"
     if ids.intersection(range(blueprint.cluster.replicas)):
         message += "; they will be recreated, because spec.replicas was raised again"
-    yield Problem(Reason.REBALANCING, message, ready=True)
+    yield Problem(Reason.REBALANCING, message)
 
 
 def pod_problems(
@@ -708,7 +704,9 @@ def pod_problems(
         message = f"pod {name} is not running: {reason[:_MAX_REASON]}"
         index = name.rpartition("-")[2]
         broker = int(index) if index.isdecimal() else None
-        yield Problem(Reason.PODS_NOT_RUNNING, message, ready=leaves, broker=broker)
+        yield Problem(
+            Reason.PODS_NOT_RUNNING, message, Effect.CHANGING if leaves else Effect.WAITING, broker=broker
+        )
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:
@@ -719,4 +717,4 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     message = (
         f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
     )
-    return Problem(Reason.SECRET_NOT_FOUND, message, ready=serving)
+    return Problem(Reason.SECRET_NOT_FOUND, message, Effect.CHANGING if serving else Effect.WAITING)

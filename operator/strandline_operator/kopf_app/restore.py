@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 
 from strandline_cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
+from strandline_cluster.reasons import Reason
 from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
-from strandline_operator.controller.conditions import Problem, Reason, plural
+from strandline_operator.controller.conditions import Problem, plural
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
@@ -33,7 +34,7 @@ def authorization_problems(
         "the restored cluster had authorization enabled. Add spec.authorization, or allow every client everything by "
         f"removing the annotation {ANNOTATION_NEEDS_AUTHORIZATION} from the ClusterState"
     )
-    return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+    return [Problem(Reason.RESTORE_STALLED, message)]
 
 
 def removal_of_restore(blueprint: Blueprint, observed: Mapping[Key, Object]) -> list[Remove]:
@@ -57,7 +58,7 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
         "records that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
         f"persistentvolumeclaims --namespace {blueprint.namespace} --selector {LABEL_CLUSTER}={blueprint.name}"
     )
-    return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+    return [Problem(Reason.RESTORE_STALLED, message)]
 
 
 async def restore_pod_problems(

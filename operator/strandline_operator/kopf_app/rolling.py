@@ -28,9 +28,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from strandline_cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.transitions import effective_min_isr
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason, name_brokers
+from strandline_operator.controller.conditions import Problem, name_brokers
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.loop import Controller
 from strandline_operator.kubernetes.blueprint import CONTAINER, changed_by_operator
@@ -125,9 +126,7 @@ class RollingUpdate:
     async def _advance(self, stateful_set: Object, known: Sequence[BrokerPod], unapplied: str) -> Progress:
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
-            return Progress(
-                done=False, problems=(Problem(Reason.APPLYING, message, ready=True, own_condition=False),)
-            )
+            return Progress(done=False, problems=(Problem(Reason.APPLYING, message, Effect.CHANGING),))
         if any(one.pod["metadata"]["uid"] in self._replaced and not one.ending for one in known):
             return Progress(done=False, problems=self._problems)
         view = self._controller.view
@@ -182,7 +181,7 @@ class RollingUpdate:
 
 def _problem(message: str) -> Problem:
     # The Cluster keeps serving during the update.
-    return Problem(Reason.ROLLING_UPDATE, message, ready=True)
+    return Problem(Reason.ROLLING_UPDATE, message)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from strandline_cluster.model import CLUSTER, LABEL_CLUSTER, Object
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import DEFAULT_SIZE
@@ -53,10 +54,10 @@ async def grow_volumes(
             f"the storage class cannot expand volumes to {found.size}: {names_of(found.fixed)}; set "
             "its allowVolumeExpansion if its driver supports that"
         )
-        problems.append(Problem(Reason.VOLUMES_CANNOT_GROW, message, stalled=True, ready=True))
+        problems.append(Problem(Reason.VOLUMES_CANNOT_GROW, message))
     if found.pending or found.enlarge:
         message = f"expanding volumes to {found.size}: {names_of((*found.pending, *found.enlarge))}"
-        problems.append(Problem(Reason.VOLUMES_GROWING, message, ready=True))
+        problems.append(Problem(Reason.VOLUMES_GROWING, message))
     return tuple(problems)
 
 
@@ -89,7 +90,7 @@ async def _reconcile_unbound(
         "another className"
     )
     return [
-        Problem(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True)
+        Problem(Reason.PODS_NOT_RUNNING, message.format(name), Effect.BLOCKED)
         for name in sorted(missing_classes)
     ]
 

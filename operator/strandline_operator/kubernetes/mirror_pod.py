@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from strandline_cluster.model import API_VERSION, GROUP, MIRROR, Cluster, Object, Resource
-from strandline_operator.controller.conditions import Reason
+from strandline_cluster.reasons import Reason
 from strandline_operator.controller.world import is_paused
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import (

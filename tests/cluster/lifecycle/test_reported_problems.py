@@ -26,6 +26,7 @@ from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store import summary
 from strandline_cluster.model import CLUSTER, TOPIC
+from strandline_cluster.reasons import ADVICE
 from strandline_operator.controller.health_poller import HealthPoller
 from strandline_tiered.cluster_record import Lineage, encode_record
 from strandline_tiered.keys import RecordName
@@ -94,7 +95,7 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
                 assert (await demo.condition(CLUSTER, "TieringProtected"))[0] == str(not unprotected)
                 line = summary.bucket_line(await demo.status(CLUSTER))
                 assert ("up to date" in line) is not (unprotected or kind is Kind.BUCKET_OPERATION_FAILING)
-                step = overview.NEXT_STEPS[kind]
+                step = ADVICE[kind]
                 assert await demo.lines() == [f"Cluster test: {kind}: t-0 on broker 0: the cause. {step}"]
                 (row,) = overview.problems("Topic t", await demo.status(TOPIC))
                 assert (row["reason"], row["message"], row["step"]) == (

@@ -39,13 +39,13 @@ from strandline_cluster.model import (
     parse_partitions,
 )
 from strandline_cluster.patches import annotate_state, patch_partitions
+from strandline_cluster.reasons import POSITIVE
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make_plan
 from strandline_operator.controller.scaling import decide_scaling
-from strandline_operator.controller.status import POSITIVE
 from strandline_operator.controller.topic_sizes import TopicBytes
 from strandline_operator.controller.world import Inventory, World, group_sets, read_grace_period_ms
 

@@ -13,16 +13,17 @@ import pytest
 import yaml
 from lupa import lua51
 
-from strandline_operator.controller.conditions import Problem, Reason, conditions
+from strandline_cluster.reasons import Effect, Reason
+from strandline_operator.controller.conditions import Problem, conditions
 
 GITOPS = Path(__file__).resolve().parents[3] / "manifests" / "gitops"
 SCRIPT = (GITOPS / "health.lua").read_text(encoding="utf-8")
-STARTING = Problem(Reason.WAITING_FOR_BROKERS, "1 of 3 brokers run", own_condition=False)
-ROLLING = Problem(Reason.ROLLING_UPDATE, "restarting broker 1", ready=True)
+STARTING = Problem(Reason.WAITING_FOR_BROKERS, "1 of 3 brokers run")
+ROLLING = Problem(Reason.ROLLING_UPDATE, "restarting broker 1")
 OFFLINE = Problem(Reason.PARTITIONS_OFFLINE, "orders-0 has no leader")
-BEHIND = Problem(Reason.PARTITIONS_UNDER_REPLICATED, "orders-0 has replicas that are not in sync", note=True)
-REFUSED = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
-SUSPENDED = Problem(Reason.SUSPENDED, "the brokers are stopped", idle=True)
+BEHIND = Problem(Reason.PARTITIONS_UNDER_REPLICATED, "orders-0 has replicas that are not in sync")
+REFUSED = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", Effect.BLOCKED)
+SUSPENDED = Problem(Reason.SUSPENDED, "the brokers are stopped")
 
 
 def resource(*problems: Problem, observed: int = 2, **metadata: Any) -> dict[str, Any]:

@@ -10,15 +10,12 @@ import pytest
 from strandline_broker.monitoring import assets
 from strandline_broker.monitoring.group_lag import GroupLag
 from strandline_broker.monitoring.overview import (
-    NEXT_STEPS,
-    POSITIVE,
     Share,
     TopicShare,
     problems,
     topic_totals,
 )
-from strandline_operator.controller import status
-from strandline_operator.controller.conditions import Reason
+from strandline_cluster.reasons import ADVICE, Reason
 
 MANUAL = Path(__file__).resolve().parents[4] / "docs" / "operations.md"
 
@@ -31,8 +28,7 @@ def test_every_condition_has_a_next_step() -> None:
     described = MANUAL.read_text(encoding="utf-8").partition("## Conditions\n")[2].partition("\n## ")[0]
     headings = {line.split()[0] for line in re.findall(r"^### (.+)$", described, re.MULTILINE)}
     assert len(headings) > 10
-    assert headings | {reason.value for reason in Reason} - {"Ready"} <= NEXT_STEPS.keys()
-    assert POSITIVE == status.POSITIVE
+    assert headings | {reason.value for reason in Reason} - {"Ready"} <= ADVICE.keys()
 
 
 def test_a_problem_is_reported_once() -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from strandline_cluster.reasons import Reason
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.conditions import Problem, Reason, conditions, flipped
+from strandline_operator.controller.conditions import Problem, conditions, flipped
 
 
 def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:
@@ -14,7 +15,7 @@ def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -
 
 
 def test_the_transition_time_moves_only_when_the_status_does() -> None:
-    first = make([Problem(Reason.CREATING, "a", own_condition=False)], [], 1_000_000)
+    first = make([Problem(Reason.CREATING, "a")], [], 1_000_000)
     same = make([Problem(Reason.PARTITIONS_OFFLINE, "b")], list(first.values()), 2_000_000)
     other = make([], list(same.values()), 3_000_000)
     assert (
@@ -31,7 +32,7 @@ def test_the_transition_time_moves_only_when_the_status_does() -> None:
 
 
 def test_stalled_wins_over_reconciling() -> None:
-    both = make([Problem(Reason.CREATING, "a"), Problem(Reason.INVALID_CONFIG, "b", stalled=True)], [], 0)
+    both = make([Problem(Reason.CREATING, "a"), Problem(Reason.INVALID_CONFIG, "b")], [], 0)
     assert (both["Stalled"]["status"], both["Reconciling"]["status"]) == ("True", "False")
     assert both["Ready"]["reason"] == "InvalidConfig"
 

@@ -27,12 +27,13 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.patches import patch_partitions
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Invalid
 from strandline_cluster.transitions import FollowerProgress, grow_isr
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.elections import PREFERRED_BATCH_SIZE
 from strandline_operator.controller.loop import Controller
 
@@ -411,7 +412,7 @@ def test_bootstrap_and_listeners_are_part_of_the_cluster_status() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")
-            problem = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
+            problem = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", Effect.BLOCKED)
             listeners = ({"name": "PLAIN", "type": "ClusterIP"},)
             b.controller.report_platform("demo-bootstrap.shop.svc:9092", (problem,), listeners)
 

@@ -21,7 +21,8 @@ from strandline_cluster.model import (
     ReplicaRef,
     StorageReport,
 )
-from strandline_operator.controller.conditions import Finding, Reason, conditions
+from strandline_cluster.reasons import Reason
+from strandline_operator.controller.conditions import Finding, conditions
 from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_problems
 from strandline_operator.controller.tier_poller import combine, combine_problems
 from strandline_operator.controller.topic_sizes import (

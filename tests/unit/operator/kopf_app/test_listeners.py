@@ -283,7 +283,7 @@ def test_a_rejection_by_the_gateway_is_reported_until_the_route_changes(generati
     blueprint = blueprint_of_spec({"listeners": [ROUTED]})
     (problem,) = route_problems(blueprint, {("TLSRoute", "demo-broker-0-gw"): route}, "")
     assert text in problem.message
-    assert (problem.ready, problem.stalled) == (True, generation == 1)
+    assert (problem.effect.is_unready, problem.effect.is_stalled) == (False, generation == 1)
 
 
 @pytest.mark.parametrize(

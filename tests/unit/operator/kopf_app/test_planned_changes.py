@@ -12,6 +12,7 @@ from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
+from strandline_cluster.reasons import Effect
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller import loop
 from strandline_operator.kopf_app import rolling
@@ -200,7 +201,6 @@ def test_a_removed_pod_on_a_dead_node_is_reported_with_the_remedy():
     def first(delay_ms):
         return next(removals(blueprint_of_spec(), state, [obj], now_ms=parse_time_ms(deadline) + delay_ms))
 
-    assert not first(0).stalled
-    assert first(60_000).stalled
-    assert first(60_000).shown_in_ready
+    assert not first(0).effect.is_stalled
+    assert first(60_000).effect is Effect.NEEDS_ACTION
     assert "kubectl taint node n1 " in first(60_000).message

@@ -42,7 +42,7 @@ def test_invalid_broker_settings_are_omitted_and_reported() -> None:
     assert "max_connections" in problems[3]
     assert "spec.config" in problems[5]
     (problem,) = outside_problems(blueprint_of_spec({"brokerConfig": wrong}), ())
-    assert problem.stalled
+    assert problem.effect.is_stalled
     assert problem.ready, "brokers run as before"
 
 

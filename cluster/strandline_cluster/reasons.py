@@ -1,0 +1,355 @@
+"""The catalogue of problems: each reason of a condition, with its advice and its effect on the object's status. Pure.
+
+Every object has three *summary conditions*, which kubectl, Flux and Argo CD read: `Ready`, `Reconciling` and `Stalled`.
+The operator derives them from the effects of the object's problems (design 4.1). Brokers and the console show the advice.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum, auto
+from typing import Final, Self
+
+
+class Readiness(Enum):
+    """What a problem does to the `Ready` condition."""
+
+    FALSE = auto()
+    UNKNOWN = auto()
+    """`Ready` is Unknown, unless another problem makes it False."""
+    MENTIONED = auto()
+    """`Ready` stays True, but its reason and message name the problem, because lists show no other condition."""
+    TRUE = auto()
+
+
+class Progress(Enum):
+    """Which of `Reconciling` and `Stalled` a problem makes True."""
+
+    RECONCILING = auto()
+    STALLED = auto()
+    """A user must act."""
+    NEITHER = auto()
+
+
+class Effect(Enum):
+    """What a problem does to the summary conditions."""
+
+    WAITING = Readiness.FALSE, Progress.RECONCILING
+    BLOCKED = Readiness.FALSE, Progress.STALLED
+    IDLE = Readiness.FALSE, Progress.NEITHER
+    UNCONFIRMED = Readiness.UNKNOWN, Progress.RECONCILING
+    UNKNOWN = Readiness.UNKNOWN, Progress.NEITHER
+    DEGRADED = Readiness.MENTIONED, Progress.RECONCILING
+    NEEDS_ACTION = Readiness.MENTIONED, Progress.STALLED
+    WARNING = Readiness.MENTIONED, Progress.NEITHER
+    CHANGING = Readiness.TRUE, Progress.RECONCILING
+    CHANGE_BLOCKED = Readiness.TRUE, Progress.STALLED
+    NOTE = Readiness.TRUE, Progress.NEITHER
+
+    def __init__(self, readiness: Readiness, progress: Progress) -> None:
+        self.readiness = readiness
+        self.progress = progress
+        self.is_unready = readiness is Readiness.FALSE
+        self.is_stalled = progress is Progress.STALLED
+
+
+class Listing(Enum):
+    """Where a status lists a problem."""
+
+    OWN_CONDITION = auto()
+    """In a condition whose type is the reason."""
+    STATUS_PROBLEMS = auto()
+    """In an entry of `status.problems`."""
+    SUMMARY = auto()
+    """Only in the summary conditions."""
+
+
+class Reason(StrEnum):
+    """The reasons of conditions. Programs may rely on these values."""
+
+    advice: str
+    """The next step for a problem that names none of its own."""
+    effect: Effect
+    """The usual effect. A problem may state another, for example if the brokers keep serving."""
+    listing: Listing
+
+    def __new__(
+        cls,
+        value: str,
+        advice: str = "",
+        effect: Effect = Effect.WAITING,
+        listing: Listing = Listing.OWN_CONDITION,
+    ) -> Self:
+        """Create a member from a row of the catalogue."""
+        reason = str.__new__(cls, value)
+        reason._value_ = value
+        reason.advice, reason.effect, reason.listing = advice, effect, listing
+        return reason
+
+    READY = "Ready", "", Effect.NOTE, Listing.SUMMARY
+    CREATING = "Creating", "Wait: it is being created.", Effect.WAITING, Listing.SUMMARY
+    WAITING_FOR_BROKERS = (
+        "WaitingForBrokers",
+        "Wait for the brokers to start; if they do not, check their logs.",
+        Effect.WAITING,
+        Listing.SUMMARY,
+    )
+    PARTITIONS_OFFLINE = "PartitionsOffline", "Start the broker that has an in-sync replica.", Effect.WAITING
+    PARTITIONS_LOST = "PartitionsLost", "Restore the PartitionSet objects from a backup.", Effect.BLOCKED
+    PARTITIONS_UNDER_MIN_ISR = (
+        "PartitionsUnderMinIsr",
+        "Start the missing broker, or lower min.insync.replicas.",
+        Effect.WAITING,
+    )
+    PARTITIONS_UNDER_REPLICATED = (
+        "PartitionsUnderReplicated",
+        "If this persists, check for a broker that is dead, slow or throttled.",
+        Effect.NOTE,
+    )
+    REASSIGNING = "Reassigning", "No action is needed.", Effect.WAITING
+    REPLICAS_OVERRIDDEN = (
+        "ReplicasOverridden",
+        "Reassign the partitions again, or change spec.replicas.",
+        Effect.NOTE,
+    )
+    REBALANCING = "Rebalancing", "No action is needed.", Effect.CHANGING
+    HOT_PARTITION = (
+        "HotPartition",
+        "Add partitions to the topic, spread its keys more evenly, or give a starved broker more CPU.",
+        Effect.NOTE,
+    )
+    MACHINES_SHARED = (
+        "MachinesShared",
+        "Add machines, or accept that one failure may affect two replicas.",
+        Effect.NOTE,
+    )
+    ACCESS_RULES_IGNORED = (
+        "AccessRulesIgnored",
+        "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
+        Effect.WARNING,
+    )
+    RESOURCE_CONFLICT = (
+        "ResourceConflict",
+        "Rename or delete the object that shows this condition; the other one may be in use.",
+        Effect.BLOCKED,
+    )
+    INVALID_CONFIG = "InvalidConfig", "Correct the setting that the message names.", Effect.BLOCKED
+    NOT_ENOUGH_BROKERS = (
+        "NotEnoughBrokers",
+        "Add brokers, or lower the topic's number of replicas.",
+        Effect.BLOCKED,
+    )
+    TOO_MANY_PARTITIONS = "TooManyPartitions", "Request fewer partitions, or delete topics.", Effect.BLOCKED
+    NOT_SUPPORTED = "NotSupported", "Change the field that the message names.", Effect.BLOCKED
+    NO_LISTENER = (
+        "NoListener",
+        "Add a listener with authentication to the Cluster, or remove the password from the User.",
+        Effect.BLOCKED,
+    )
+    UNAUTHENTICATED_LISTENER = (
+        "UnauthenticatedListener",
+        "Add authentication to the listener that the message names.",
+        Effect.NOTE,
+    )
+    ROUTES_NOT_READY = (
+        "RoutesNotReady",
+        "Check the Gateway and the routes that the message names.",
+        Effect.NEEDS_ACTION,
+    )
+    CLUSTER_NOT_FOUND = (
+        "ClusterNotFound",
+        "Create the Cluster that the Topic names, or correct clusterRef.",
+        Effect.BLOCKED,
+    )
+    NAMESPACE_NOT_ALLOWED = (
+        "NamespaceNotAllowed",
+        "Add the namespace to its Cluster's tenants, or, for trusted Users, to allowedNamespaces.",
+        Effect.BLOCKED,
+    )
+    OUTSIDE_TENANT = (
+        "OutsideTenant",
+        "Use the name that the message suggests, which starts with the tenant's prefix.",
+        Effect.BLOCKED,
+    )
+    TENANT_LIMIT_EXCEEDED = (
+        "TenantLimitExceeded",
+        "Delete topics or Users, lower the retention, or raise the tenant's limit.",
+        Effect.BLOCKED,
+    )
+    TENANCY_SUSPENDED = (
+        "TenancySuspended",
+        "Enable authorization without allowEveryoneIfNoAclFound, and finish the upgrade of all brokers.",
+        Effect.BLOCKED,
+    )
+    TENANTS_REJECTED = (
+        "TenantsRejected",
+        "Correct spec.tenants for the namespaces that the message names.",
+        Effect.WARNING,
+    )
+    TENANTS_UNREADABLE = (
+        "TenantsUnreadable",
+        "Check that the operator may list the namespaces that the message names.",
+        Effect.WARNING,
+    )
+    SCALE_DOWN_REFUSED = (
+        "ScaleDownRefused",
+        "Lower the number of replicas of the topics that the message names, or keep the brokers.",
+        Effect.NEEDS_ACTION,
+    )
+    APPLYING = "Applying", "Wait: the operator is applying the change.", Effect.WAITING, Listing.SUMMARY
+    PODS_NOT_RUNNING = (
+        "PodsNotRunning",
+        "Inspect the pods that the message names: kubectl describe pod.",
+        Effect.WAITING,
+    )
+    POD_TEMPLATE_REJECTED = (
+        "PodTemplateRejected",
+        "Correct the fields of spec.pod that the message names.",
+        Effect.BLOCKED,
+    )
+    POD_FIELDS_IGNORED = (
+        "PodFieldsIgnored",
+        "Remove the fields that the message names from spec.pod.",
+        Effect.NOTE,
+    )
+    SECRET_NOT_FOUND = "SecretNotFound", "Create the Secret that the message names.", Effect.WAITING
+    REQUEST_REFUSED = "RequestRefused", "Fix the API server error in the message.", Effect.BLOCKED
+    TOPOLOGY_KEY_REFUSED = (
+        "TopologyKeyRefused",
+        "Allow the node label in the operator's values, or choose another.",
+        Effect.CHANGE_BLOCKED,
+    )
+    PAUSED = "Paused", "Remove the annotation strandline.io/paused when you are done.", Effect.WAITING
+    SUSPENDING = "Suspending", "Wait: the brokers are flushing and stopping.", Effect.WAITING
+    SUSPENDED = "Suspended", "Set spec.suspended to false to start the brokers again.", Effect.IDLE
+    WAKING = "Waking", "Wait for the brokers; if one does not start, check its pod's events.", Effect.WAITING
+    ROLLING_UPDATE = "RollingUpdate", "Wait: brokers restart one after the other.", Effect.CHANGING
+    VOLUMES_GROWING = "VolumesGrowing", "Wait: the volumes are being expanded.", Effect.CHANGING
+    VOLUMES_CANNOT_GROW = (
+        "VolumesCannotGrow",
+        "Use a storage class that can expand volumes.",
+        Effect.CHANGE_BLOCKED,
+    )
+    INTERNAL_ERROR = "InternalError", "Check the operator's log.", Effect.BLOCKED
+    PRODUCERS_REFUSED = (
+        "ProducersRefused",
+        "Delete a topic, lower a retention, or add space.",
+        Effect.WAITING,
+        Listing.SUMMARY,
+    )
+    RECORDS_LOST = (
+        "RecordsLost",
+        "Find out who deleted objects from the bucket; DeleteRecords discards the lost range.",
+        Effect.WARNING,
+    )
+    TIERING_STUCK = (
+        "TieringStuck",
+        "Compare the bucket with the log of the partition that the message names.",
+        Effect.WARNING,
+    )
+    TRANSACTION_HANGS = (
+        "TransactionHangs",
+        "Abort the transaction with the command in the message, if its application has ended.",
+        Effect.WARNING,
+    )
+    TRANSACTIONS_STUCK = (
+        "TransactionsStuck",
+        "Bring back the brokers of the partition that the message names.",
+        Effect.WARNING,
+    )
+    RESTORING = "Restoring", "Wait: the Cluster is being restored from the bucket.", Effect.WAITING
+    RESTORE_STALLED = (
+        "RestoreStalled",
+        "Apply the remedy in the message, so that the restore can continue.",
+        Effect.BLOCKED,
+    )
+    SHARE_GROUPS_NOT_RESTORED = (
+        "ShareGroupsNotRestored",
+        "Restore again with a newer spec.image, or upgrade and reset the share groups.",
+        Effect.WARNING,
+    )
+    DELETING = "Deleting", "Wait: it is being deleted.", Effect.WAITING, Listing.SUMMARY
+    NOT_UNDELETED = "NotUndeleted", "Choose one of the topics that the message lists.", Effect.NOTE
+    BROKERS_NOT_REPORTING = (
+        "BrokersNotReporting",
+        "Check the broker's log, and that the operator may connect to its HTTP port.",
+        Effect.UNKNOWN,
+        Listing.STATUS_PROBLEMS,
+    )
+    COPIER_NOT_REPORTING = (
+        "CopierNotReporting",
+        "Check the events and the log of the Mirror's pod.",
+        Effect.UNCONFIRMED,
+    )
+    # Brokers report these (`strandline_broker.problems.Kind`).
+    PARTITION_UNAVAILABLE = (
+        "PartitionUnavailable",
+        "Remove the cause; the leader keeps retrying, and its log has the details.",
+        Effect.WAITING,
+        Listing.STATUS_PROBLEMS,
+    )
+    REQUESTS_FAILING = (
+        "RequestsFailing",
+        "Check the other problems and the leader's log; if neither has a cause, restart the leader.",
+        Effect.WAITING,
+        Listing.STATUS_PROBLEMS,
+    )
+    DISK_STALLED = (
+        "DiskStalled",
+        "Check the volume and its node; the broker resumes by itself when the disk responds.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    REPLICA_DAMAGED = (
+        "ReplicaDamaged",
+        "Keep the other replicas running, because the repair needs one; replace the disk if this recurs.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    OBJECT_DAMAGED = (
+        "ObjectDamaged",
+        "Keep the volumes until the object is uploaded again, and find out what changes the bucket.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    CLEANER_STOPPED = (
+        "CleanerStopped",
+        "Remove the cause and watch the free space, because logs grow while they are not compacted.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    UPLOADS_FAILING = (
+        "UploadsFailing",
+        "Remove the cause; until then a restore would lack this data.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    BUCKET_OPERATION_FAILING = (
+        "BucketOperationFailing",
+        "Check the bucket's policy and the credentials; the broker keeps retrying.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    SHARE_PARTITION_BLOCKED = (
+        "SharePartitionBlocked",
+        "Bring the records back, or move the share group's start offset past them.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    SUPERSEDED = (
+        "Superseded",
+        "Send all clients to one of the two clusters, and delete the other.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+
+
+ADVICE: Final = {reason.value: reason.advice for reason in Reason if reason.advice} | {
+    "DiskPressure": "Delete a topic, lower a retention, or add space.",
+    "TieringProtected": "Check that the bucket is reachable and the upload rate limit is high enough.",
+    "TieringReachable": "Check the bucket, its address, the credentials and the network.",
+}
+"""The advice for each reason, and for the types of conditions whose reasons vary."""
+ADVICE_AFTER_VOLUME_LOSS: Final = "Produce the records again if their source has them, and check the disk."
+"""Replaces the advice of `RecordsLost`, which is about the bucket."""
+POSITIVE: Final = ("TieringReachable", "TieringProtected")
+"""Conditions that are False when there is a problem. All others are True in that case."""
