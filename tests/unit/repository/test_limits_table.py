@@ -1,8 +1,8 @@
 """Compares the tables in docs/reference/limits.md with the code.
 
-A row names a constant or dataclass field by its path in `strandline_broker` (`monitoring.http.HTTP_IDLE_S`). Its default is
-in human-readable form: `10,000`, `16 KiB`, `30 s`. A new row needs no change here. Limits that are settings have no row,
-because the generated page of settings lists them.
+Each line of `data/limits.txt` has the path of a constant or dataclass field, and the first cell of its row. A row's default
+is in human-readable form: `10,000`, `16 KiB`, `30 s`. Limits that are settings have no row, because the generated page of
+settings lists them.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.net.limits import Limits
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "limits.md"
+NAMES = Path(__file__).with_name("data") / "limits.txt"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 TIMES_MS = {"ms": 1, "s": 1_000, "min": 60_000, "h": 3_600_000}
 
@@ -40,18 +41,19 @@ def rows() -> list[tuple[str, str]]:
     # The table of known limitations names no constants.
     lines = "\n".join(text for text in sections if not text.startswith("Known limitations\n")).splitlines()
     cells = [re.split(r"\s*\|\s*", line)[1:-1] for line in lines if line.startswith("| ")]
-    assert all(len(row) == 4 for row in cells), "limit, name, default, at the limit"
-    return [(name.strip("`"), default) for _, name, default, _ in cells if name != "name"]
+    assert all(len(row) == 3 for row in cells), "limit, default, at the limit"
+    names = {limit: name for name, limit in (line.split(" ", 1) for line in NAMES.read_text().splitlines())}
+    return [(names[limit], default) for limit, default, _ in cells if limit != "limit"]
 
 
 def value_of(name: str) -> Any:
     """Return a constant, or the default of a field. Raises AttributeError, ImportError or KeyError if there is none."""
     module, _, attribute = name.rpartition(".")
     try:
-        return getattr(import_module(f"strandline_broker.{module}"), attribute)
+        return getattr(import_module(module), attribute)
     except ModuleNotFoundError:
         module, _, owner = module.rpartition(".")
-        found = getattr(import_module(f"strandline_broker.{module}"), owner)
+        found = getattr(import_module(module), owner)
         return {field.name: field.default for field in fields(found)}[attribute]
 
 
@@ -78,14 +80,7 @@ def test_every_network_limit_is_a_setting_or_has_a_row() -> None:
         field.name
         for field in fields(Limits)
         if field.name not in NO_BOUNDS
-        and f"net.limits.Limits.{field.name}" not in named
+        and f"strandline_broker.net.limits.Limits.{field.name}" not in named
         and settings.get(field.name) not in {setting.name for setting in fields(BrokerConfig)}
     ]
     assert not missing
-
-
-def test_limits_of_the_http_port_keep_their_documented_path() -> None:
-    from strandline_broker.monitoring import http
-    from strandline_broker.server.http import HTTP_IDLE_S, MAX_HTTP_CONNECTIONS
-
-    assert (HTTP_IDLE_S, MAX_HTTP_CONNECTIONS) == (http.HTTP_IDLE_S, http.MAX_HTTP_CONNECTIONS)
