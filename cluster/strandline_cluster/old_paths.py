@@ -1,4 +1,4 @@
-"""Keeps the released import paths of the modules that moved into this package.
+"""Keeps the released import paths of modules that have moved.
 
 An old path gives the same module object as the new path, and loads it only on demand. The packages that held the modules
 call `install`. Strandline's own code uses only the new paths, which mypy enforces.
@@ -14,56 +14,57 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Final
 
+_CONTRACT_MODULES: Final = (
+    "backoff",
+    "broker_config",
+    "broker_groups",
+    "bucket_spec",
+    "cluster_settings",
+    "flush",
+    "formats",
+    "internal_topics",
+    "joined_json",
+    "json_patch",
+    "kubernetes_access",
+    "kubernetes_api",
+    "kubernetes_store",
+    "lazy_partitions",
+    "mirroring",
+    "model",
+    "object_rules",
+    "patches",
+    "placement",
+    "restore_points",
+    "restore_status",
+    "sqlite_store",
+    "store",
+    "suspension",
+    "tenancy",
+    "topic_config",
+    "transitions",
+    "user_credentials",
+    "view",
+    "watch_probe",
+)
 MOVED: Final = {
-    "strandline_broker": ("yaml_text",),
-    "strandline_broker.cluster": (
-        "backoff",
-        "broker_config",
-        "broker_groups",
-        "bucket_spec",
-        "cluster_settings",
-        "flush",
-        "formats",
-        "internal_topics",
-        "joined_json",
-        "json_patch",
-        "kubernetes_access",
-        "kubernetes_api",
-        "kubernetes_store",
-        "lazy_partitions",
-        "mirroring",
-        "model",
-        "object_rules",
-        "patches",
-        "placement",
-        "restore_points",
-        "restore_status",
-        "sqlite_store",
-        "store",
-        "suspension",
-        "tenancy",
-        "topic_config",
-        "transitions",
-        "user_credentials",
-        "view",
-        "watch_probe",
-    ),
-    "strandline_broker.security": ("acl",),
-    "strandline_operator": ("validation",),
+    **{f"strandline_broker.cluster.{name}": f"strandline_cluster.{name}" for name in _CONTRACT_MODULES},
+    "strandline_broker.api.share_delivery.cache": "strandline_broker.delivery.cache",
+    "strandline_broker.security.acl": "strandline_cluster.acl",
+    "strandline_broker.yaml_text": "strandline_cluster.yaml_text",
+    "strandline_operator.validation": "strandline_cluster.validation",
 }
-"""For each former parent package, the modules and packages that are now directly in `strandline_cluster`."""
+"""The new path for each old path of a module or package."""
 
 
 class _OldPaths(Loader):
     """An entry of `sys.meta_path` that resolves an old path to the moved module."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        for parent, children in MOVED.items():
-            relative_name = name.removeprefix(f"{parent}.")
-            if relative_name != name and relative_name.partition(".")[0] in children:
-                new_name = f"strandline_cluster.{relative_name}"
-                return ModuleSpec(name, self, loader_state=new_name) if find_spec(new_name) else None
-        return None
+        package, _, module = name.rpartition(".")
+        new_name = f"{MOVED[package]}.{module}" if package in MOVED else MOVED.get(name)
+        if new_name is None or find_spec(new_name) is None:
+            return None
+        return ModuleSpec(name, self, loader_state=new_name)
 
     def exec_module(self, module: ModuleType) -> None:
         # An import returns the entry of `sys.modules`, so the empty `module` is discarded.

@@ -15,12 +15,11 @@ def test_the_names_on_released_pages_of_limits_resolve():
 
 
 def test_an_old_path_gives_the_moved_module_itself():
-    modules = [(parent, child) for parent, children in MOVED.items() for child in children]
-    modules += [("strandline_broker.cluster", "model.lease"), ("strandline_operator", "validation.schema")]
-    for parent, child in modules:
-        module = import_module(f"{parent}.{child}")
-        assert module is import_module(f"strandline_cluster.{child}")
-        assert module.__spec__.name == f"strandline_cluster.{child}"
+    for old_path, new_path in (
+        MOVED | {"strandline_broker.cluster.model.lease": "strandline_cluster.model.lease"}
+    ).items():
+        assert import_module(old_path) is import_module(new_path)
+        assert import_module(old_path).__spec__.name == new_path
 
 
 @pytest.mark.parametrize(
