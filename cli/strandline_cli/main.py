@@ -12,6 +12,8 @@ from typing import Any
 import click
 
 from strandline_cli.commands.words import LazyCommands
+from strandline_cli.errors import CommandError
+from strandline_cli.text import safe
 
 # Command name -> (module in `commands` that defines a function of that name, summary for `--help`). Commands without a
 # summary are hidden aliases for users of other tools.
@@ -62,11 +64,11 @@ class _Root(LazyCommands):
         try:
             return super().invoke(ctx)
         except click.ClickException as error:
-            from strandline_cli.output import safe
-
             # The message may contain untrusted names and broker messages.
             error.message = safe(error.message)  # type: ignore[misc]
             raise
+        except CommandError as error:
+            raise click.ClickException(safe(error.message)) from None
 
 
 @click.group(

@@ -1,8 +1,4 @@
-r"""Output formats (`-o`, as in kubectl) and escaping of untrusted text.
-
-Names, messages and records may contain control characters, which a terminal would interpret. Text output shows them as
-`\x1b`. JSON and YAML use their own escapes, so the values are preserved.
-"""
+"""Output formats (`-o`, as in kubectl) and prompts. Commands also import the functions of `text` from here."""
 
 from __future__ import annotations
 
@@ -13,13 +9,17 @@ from typing import Any
 
 import click
 
+from strandline_cli.text import UNSAFE_IN_LINES
+from strandline_cli.text import escape_json as escape_json
+from strandline_cli.text import format_table as format_table
+from strandline_cli.text import plural as plural
+from strandline_cli.text import printable as printable
+from strandline_cli.text import safe as safe
+from strandline_cli.text import warn as warn
+
 Command = Callable[..., Any]
 TABLE, WIDE, JSON, YAML, NAME = "table", "wide", "json", "yaml", "name"
 MACHINE_FORMATS = (JSON, YAML, NAME)
-# Control characters except tab, Unicode line separators, and bidirectional overrides.
-_UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-_UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-_SHORT = {"\n": r"\n", "\r": r"\r"}
 
 
 class _Format(click.Choice[str]):
@@ -57,31 +57,11 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
     return output in MACHINE_FORMATS
 
 
-def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Format a table like kubectl, with three spaces between columns and control characters escaped."""
-    lines = [tuple(map(printable, line)) for line in (tuple(columns), *rows)]
-    widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
-    return "\n".join(
-        "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in lines
-    )
-
-
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table. A missing value appears as `-`."""
     click.echo(
         format_table(columns, [tuple("-" if cell is None else str(cell) for cell in row) for row in rows])
     )
-
-
-def plural(count: int, noun: str) -> str:
-    """Return `1 topic` or `2 topics`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
-
-
-def warn(text: str) -> None:
-    """Print a warning on standard error."""
-    click.echo(f"warning: {printable(text)}", err=True)
 
 
 yes_option = click.option(
@@ -105,12 +85,7 @@ def print_json(value: Any) -> None:
     """Print an object as JSON, with indentation."""
     import orjson
 
-    click.echo(escape_json(orjson.dumps(value, option=orjson.OPT_INDENT_2).decode(), _UNSAFE_IN_LINES))
-
-
-def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
-    """Escape the characters that JSON allows but a terminal would interpret."""
-    return unsafe.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+    click.echo(escape_json(orjson.dumps(value, option=orjson.OPT_INDENT_2).decode(), UNSAFE_IN_LINES))
 
 
 def to_yaml(value: Any) -> str:
@@ -118,24 +93,6 @@ def to_yaml(value: Any) -> str:
     import yaml
 
     text: str = yaml.safe_dump(value, sort_keys=False, allow_unicode=True)
-    if _UNSAFE_IN_LINES.search(text):
+    if UNSAFE_IN_LINES.search(text):
         text = yaml.safe_dump(value, sort_keys=False)
     return text.rstrip()
-
-
-def printable(data: bytes | str | None) -> str:
-    """Escape untrusted text or bytes for display on one terminal line."""
-    if data is None:
-        return "null"
-    text = data if isinstance(data, str) else data.decode("utf-8", "backslashreplace")
-    return _UNSAFE.sub(_escape, text)
-
-
-def safe(text: str) -> str:
-    """Escape untrusted text for a terminal, preserving newlines."""
-    return _UNSAFE_IN_LINES.sub(_escape, text)
-
-
-def _escape(found: re.Match[str]) -> str:
-    code = ord(found[0])
-    return _SHORT.get(found[0]) or (f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}")

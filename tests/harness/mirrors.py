@@ -16,12 +16,12 @@ from tests.simulation.store_server import StoreServer
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.connections import Connections
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.endpoint import Endpoint
-from strandline_cli.mirror.errors import RequestError, Side
+from strandline_cli.mirror.errors import RequestError, Side, problem_of
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import MirrorStatus
 
@@ -75,7 +75,7 @@ class Site:
                     await self.client.refresh(None, bool)
                     return await call(self.client)
                 except RequestError as error:
-                    if "unavailable" not in error.problem().message:
+                    if "unavailable" not in problem_of(error).message:
                         raise
                 await asyncio.sleep(0.2)
 

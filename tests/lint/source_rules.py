@@ -14,7 +14,6 @@ MAX_FUNCTION_LINES = 70
 _BANNED_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|NotImplementedError|master|slave|whitelist|blacklist)\b")
 # An argument of `ip link set`, and the error with which Python reports that its C library lacks a feature.
 _ALLOWED_PHRASES = ('"master", "bridge', "except NotImplementedError", 'NotImplementedError("posix_spawn')
-_KAFKA_PYTHON_INTERNALS = "cli/strandline_cli/client/admin/python_internals.py"
 # Named tuples have public methods with an underscore. librdkafka's error codes, such as `_TIMED_OUT`, are in upper case.
 _PRIVATE_MEMBER = re.compile(
     r"(?<!\bself)(?<!\bcls)(?<!\bos)(?<!super\(\))\._(?!(?:replace|asdict|fields|make)\b)[a-z]\w*"
@@ -51,16 +50,11 @@ def banned_words(repository: Repository) -> Iterator[Finding]:
 
 
 def private_members(repository: Repository) -> Iterator[Finding]:
-    """The command line uses private members of kafka-python in one file, which is the one to check for a new version."""
+    """The command line uses no private member of a library, because such members may change in any release."""
     for file in repository.sources:
-        if not file.path.startswith("cli/") or file.path == _KAFKA_PYTHON_INTERNALS:
-            continue
-        for match in _PRIVATE_MEMBER.finditer(file.text):
-            message = f"{match[0]} is private; for kafka-python, add a function to {_KAFKA_PYTHON_INTERNALS}"
-            yield Finding(file.path, file.line_at(match.start()), message)
-        for line, name in file.imports:
-            if name.startswith("kafka.") and "._" in name:
-                yield Finding(file.path, line, f"import {name} only in {_KAFKA_PYTHON_INTERNALS}")
+        if file.path.startswith("cli/"):
+            for match in _PRIVATE_MEMBER.finditer(file.text):
+                yield Finding(file.path, file.line_at(match.start()), f"{match[0]} is private")
 
 
 def unused_modules(repository: Repository) -> Iterator[Finding]:

@@ -23,9 +23,9 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 from strandline_cli.client.admin import transactions
-from strandline_cli.client.admin.python_client import PythonAdmin
-from strandline_cli.client.admin.python_settings import translate
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
+from strandline_cli.client.protocol import security
 
 pytestmark = pytest.mark.long_running
 # Brokers apply these commands' changes a moment after the commands return.
@@ -124,7 +124,7 @@ def test_a_transaction_that_commits_first_is_not_reported_as_aborted(reader: Rea
 
     reader.admin("topics create raced")
     with reader.transaction("racing", "raced") as producer:
-        monkeypatch.setattr(PythonAdmin, "send", commit_before(PythonAdmin.send))
+        monkeypatch.setattr(ProtocolAdmin, "send", commit_before(ProtocolAdmin.send))
         monkeypatch.setattr(Target, "transactional_producer", commit_before(Target.transactional_producer))
         assert "may have been committed" in reader.admin("transactions abort racing", status=1)
 
@@ -155,7 +155,7 @@ def test_a_transaction_without_a_coordinator_is_aborted_in_its_partition(reader:
         ),
         ("strandline quotas", "DescribeConfigs on the Cluster"),
         ("strandline users", "Describe on the Cluster"),
-        ("strandline transactions describe any", "Describe on the transactional id"),
+        ("strandline transactions describe any", "Describe on the TransactionalId"),
     ],
 )
 def test_a_denial_names_the_user_and_the_permission(reader: Reader, line: str, permission: str) -> None:
@@ -245,8 +245,8 @@ def test_the_second_client_requests_a_token_with_client_credentials() -> None:
         url = f"http://127.0.0.1:{server.server_port}/token"
         oauth = {"token.endpoint.url": url, "client.id": "a", "client.secret": "b", "scope": "kafka"}
         settings = {f"sasl.oauthbearer.{name}": value for name, value in oauth.items()}
-        config = translate(
+        config = security.load(
             {**settings, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER"}
         )
-    assert config["sasl_oauth_token_provider"].token() == "abc"
+    assert config.login.token == "abc"
     assert seen == [("Basic YTpi", b"grant_type=client_credentials&scope=kafka")]

@@ -210,8 +210,11 @@ class ScramClient:
         """Return the first message."""
         return (_CLIENT_HEADER + self._bare).encode()
 
-    def challenged(self, token: bytes) -> tuple[bytes, int]:
-        """Process the server's first message, and return the salt and iteration count. Raises ScramRejected."""
+    def challenged(self, token: bytes, *, any_salt: bool = False) -> tuple[bytes, int]:
+        """Process the server's first message, and return the salt and iteration count. Raises ScramRejected.
+
+        `any_salt` accepts a salt of any length, for a credential that another program has created.
+        """
         match = _SERVER_FIRST.fullmatch(_checked_text(token))
         if match is None:
             raise ScramRejected("the challenge is not SCRAM")
@@ -219,7 +222,7 @@ class ScramClient:
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
             raise ScramRejected("the challenge has the wrong nonce")
         salt = _from_base64(match["salt"])
-        if not _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
+        if not any_salt and not _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
             raise ScramRejected(f"a salt of {len(salt)} bytes")
         iterations = int(match["iterations"])
         if not MIN_ITERATIONS <= iterations <= self._max_iterations:

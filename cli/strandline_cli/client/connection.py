@@ -22,6 +22,7 @@ import click
 
 from strandline_cli.client import advertised, denials
 from strandline_cli.client import settings as client_settings
+from strandline_cli.errors import CommandError
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
@@ -205,9 +206,12 @@ class _NullLogger:
 
 
 def target_of(ctx: click.Context) -> Target:
-    """Return the cluster that a command's options select. Raises ClickException."""
+    """Return the cluster that a command's options select. Raises CommandError or UsageError."""
     server, data_dir, assignments, properties = map(ctx.params.get, _CLUSTER_PARAMETERS)
-    settings, optional = client_settings.load(properties, assignments or ())
+    try:
+        settings, optional = client_settings.load(properties, assignments or ())
+    except client_settings.AssignmentError as error:
+        raise click.UsageError(error.message) from None
     own = settings.pop(_SERVERS, None)
     # The command line overrides the properties file, which overrides the environment.
     sources = {name: ctx.get_parameter_source(name) for name in ("server", "data_dir")}
@@ -365,7 +369,10 @@ class Target:
             "error_cb": self.failures.append,
             "logger": _NullLogger(),
         }
-        client = client_settings.create_client(kind, config, self.optional)
+        try:
+            client = client_settings.create_client(kind, config, self.optional)
+        except CommandError as error:
+            raise click.ClickException(error.message) from None
         self.clients.append(client)
         return client
 

@@ -21,14 +21,13 @@ from strandline_cli.client.connection import (
     is_end,
     permitted_topics,
 )
+from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.client.positions import (
-    LOOKAHEAD_OFFSETS,
     Kind,
     Partition,
     Position,
     known_offsets,
     list_offsets,
-    name_offsets,
     resolve,
 )
 

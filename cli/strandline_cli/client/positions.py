@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import click
 
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
+from strandline_cli.client.offsets import name_offsets
 from strandline_cli.output import warn
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 
@@ -26,14 +27,10 @@ Partition = tuple[str, int]
 OffsetQuery = Literal["earliest", "latest"] | int
 """One end of a partition, or a timestamp in milliseconds."""
 
-LOOKAHEAD_OFFSETS: Final = 1_000
-"""Producers set timestamps, so older records may follow a partition's first record at an end time. Commands and searches
-look this far for them. Only reading the rest of the partition can tell whether it has more."""
 _RETRY_PAUSES_S: Final = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 2.0, 4.0)
 """The pause before each attempt to get an offset from a leader that is not ready."""
 _VIEW_TIMEOUT_S: Final = 10.0
 """A view must not wait long for one partition, because people use it to find out what is wrong."""
-_NAMED_PARTITIONS: Final = 5
 # The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
 _NS_PER_UNIT_BY_DIGITS: Final = {10: 10**9, 13: 10**6, 16: 10**3, 19: 1}
 _EPOCH_MS_FROM_2001_TO_2100: Final = range(10**12, 4_102_444_800_000)
@@ -308,10 +305,3 @@ def _reject_time(number: int, ends: Mapping[Partition, int]) -> None:
             f"{number} is after the end offset {max(ends.values())} and looks like the time {format_time(epoch_ms)}; "
             f"write @{number} for that time, or end for the end"
         )
-
-
-def name_offsets(offsets: Mapping[Partition, int]) -> str:
-    """Name the first few partitions with their offsets, for a message."""
-    named = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
-    more = f" and {len(named) - _NAMED_PARTITIONS} more" if len(named) > _NAMED_PARTITIONS else ""
-    return ", ".join(named[:_NAMED_PARTITIONS]) + more

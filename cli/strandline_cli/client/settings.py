@@ -16,10 +16,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote, urlsplit
 
-import click
-
 from strandline_cli.client.java_formats import parse_jaas, parse_properties
-from strandline_cli.output import warn
+from strandline_cli.errors import CommandError
+from strandline_cli.text import warn
 
 T = TypeVar("T")
 
@@ -65,6 +64,10 @@ _ASSIGNORS: Final = {
 }
 
 
+class AssignmentError(CommandError):
+    """A `--property` is malformed or would reveal a secret."""
+
+
 class Settings(NamedTuple):
     """Settings in librdkafka's names. Those in `optional` are skipped if librdkafka rejects them."""
 
@@ -73,26 +76,26 @@ class Settings(NamedTuple):
 
 
 def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
-    """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises ClickException."""
+    """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises CommandError."""
     typed = _assigned(assignments)
     try:
         stored = read_properties(path) if path is not None else {}
     except ValueError as error:
-        raise click.ClickException(f"{path}: {error}") from None
+        raise CommandError(f"{path}: {error}") from None
     values = {name: value for name, value in stored.items() if name and not _SKIPPED.fullmatch(name)}
     values |= {name: value for name, value in typed.items() if not name.endswith("store.type")}
     reject_misspelling(values, "security.protocol")
     try:
         _translate(values)
     except ValueError as error:
-        raise click.ClickException(f"{path or '--property'}: {error}") from None
+        raise CommandError(f"{path or '--property'}: {error}") from None
     return Settings(
         values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(SECURITY))
     )
 
 
 def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
-    """Raise ClickException if `wanted` is missing and another name evidently means it.
+    """Raise CommandError if `wanted` is missing and another name evidently means it.
 
     Unknown names are otherwise skipped. The command would then use the wrong cluster, or connect without TLS.
     """
@@ -100,7 +103,7 @@ def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
         if _OTHER_NAMES.get(name) == wanted or difflib.get_close_matches(
             _dotted(name), [wanted], cutoff=_SIMILAR
         ):
-            raise click.ClickException(f"the client setting {name} is not supported; write {wanted}")
+            raise CommandError(f"the client setting {name} is not supported; write {wanted}")
 
 
 def _dotted(name: str) -> str:
@@ -113,16 +116,14 @@ def _assigned(assignments: Iterable[str]) -> dict[str, str]:
     for assignment in assignments:
         name, equals, value = (part.strip() for part in assignment.partition("="))
         if not equals or not name:
-            raise click.UsageError(f"--property {name}: expected KEY=VALUE")
+            raise AssignmentError(f"--property {name}: expected KEY=VALUE")
         if _SECRET.search(name):
-            raise click.UsageError(
+            raise AssignmentError(
                 f"--property {name}: other users of this machine could read it; put it in a file and pass that "
                 "with --properties FILE"
             )
         if name in _TOOL_OPTIONS:
-            raise click.ClickException(
-                f"--property: {name} is a setting of Java's tools; use {_TOOL_OPTIONS[name]}"
-            )
+            raise CommandError(f"--property: {name} is a setting of Java's tools; use {_TOOL_OPTIONS[name]}")
         found[name] = value
     return found
 
@@ -278,7 +279,7 @@ def _store(values: dict[str, str], kind: str, inline: list[str], read: Callable[
 def create_client(
     kind: Callable[[dict[str, Any]], T], config: Mapping[str, Any], optional: frozenset[str]
 ) -> T:
-    """Create a librdkafka client, without the `optional` settings that it rejects. Raises ClickException."""
+    """Create a librdkafka client, without the `optional` settings that it rejects. Raises CommandError."""
     from confluent_kafka import KafkaException
 
     with _resources(dict(config)) as remaining:
@@ -295,10 +296,10 @@ def create_client(
             if skipped is None:
                 if is_unknown and names and names[0].startswith(SECURITY):
                     reason = f"the security setting {names[0]} is not supported, so it cannot be applied"
-                raise click.ClickException(f"{reason}; see --property and --properties")
+                raise CommandError(f"{reason}; see --property and --properties")
             del remaining[skipped]
             if not is_unknown:
-                click.echo(f"warning: {skipped} of --properties is ignored: {reason}", err=True)
+                warn(f"{skipped} of --properties is ignored: {reason}")
 
 
 @contextlib.contextmanager
@@ -318,7 +319,7 @@ def _resources(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
     try:
         anchors = as_trust_anchors(authorities or _file_bytes(location).decode("latin-1"))
     except ValueError as error:
-        raise click.ClickException(f"cannot read the CA certificates of ssl.ca.*: {error}") from None
+        raise CommandError(f"cannot read the CA certificates of ssl.ca.*: {error}") from None
     config.pop("ssl.ca.pem", None)
     # librdkafka reads trust settings only from a file, and only while it creates the client.
     with tempfile.NamedTemporaryFile(prefix="strandline-ca-") as file:
@@ -331,4 +332,4 @@ def _token(path: Path) -> str:
     try:
         return _file_bytes(path).decode().strip()
     except ValueError as error:
-        raise click.ClickException(f"{_TOKEN_URL}: {path}: {error}") from None
+        raise CommandError(f"{_TOKEN_URL}: {path}: {error}") from None

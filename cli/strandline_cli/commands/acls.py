@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from strandline_cli.client.admin import python_client
+from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin.acls import Acl, create_acls, delete_acls, list_acls
 from strandline_cli.client.connection import Target, cluster_options, names_of
 from strandline_cli.client.denials import needs
@@ -322,7 +322,7 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
         if affected := sorted({acl.principal for acl in found if acl.permission == permission}):
             warn(effect.format(", ".join(affected)))
     confirm("Delete these ACLs?", yes=yes, preview=lambda: _print(found))
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         _report(found, delete_acls(admin, found), "deleted")
 
 

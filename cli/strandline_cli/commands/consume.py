@@ -31,13 +31,13 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.counting import find_older, locate
 from strandline_cli.client.denials import needs
+from strandline_cli.client.offsets import name_offsets
 from strandline_cli.client.positions import (
     Kind,
     Partition,
     Position,
     PositionType,
     list_offsets,
-    name_offsets,
 )
 from strandline_cli.commands.words import has_option
 from strandline_cli.output import printable, warn

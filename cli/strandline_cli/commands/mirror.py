@@ -17,12 +17,13 @@ from typing import Any, Final, TypeVar
 import click
 
 from strandline_cli.client.connection import Command, Target, cluster_options, target_of
+from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror import report, rules
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.endpoint import Endpoint
-from strandline_cli.mirror.errors import RequestError
+from strandline_cli.mirror.errors import RequestError, problem_of
 from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.state import Topic
@@ -93,7 +94,7 @@ class _Arguments:
         try:
             return asyncio.run(main())
         except RequestError as error:
-            raise click.ClickException(error.problem().message) from None
+            raise click.ClickException(problem_of(error).message) from None
 
 
 def _mirror_options(command: Command) -> Command:
@@ -122,11 +123,16 @@ def _mirror_options(command: Command) -> Command:
 
         load_source().validate()
         # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
-        first = Endpoint.from_target(target)
+        first = Endpoint(target.addresses, target.settings)
         first.validate()
-        arguments = _Arguments(
-            filename, load_source, lambda: Endpoint(first.servers, target_of(context).settings)
-        )
+
+        def load_target() -> Endpoint:
+            try:
+                return Endpoint(first.servers, target_of(context).settings)
+            except click.UsageError as error:
+                raise CommandError(error.message) from None
+
+        arguments = _Arguments(filename, load_source, load_target)
         return command(arguments=arguments, **options)
 
     return run
@@ -249,7 +255,7 @@ async def _supervise(copier: Copier, arguments: _Arguments) -> None:
         try:
             copier.update(arguments.spec())
             manifest_error = ""
-        except click.ClickException as error:
+        except (click.ClickException, CommandError) as error:
             if error.message != manifest_error:
                 logger.warning("%s; the previous manifest still applies", printable(error.message))
             manifest_error = error.message

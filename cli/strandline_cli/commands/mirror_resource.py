@@ -15,9 +15,9 @@ from typing import TypeVar
 
 import click
 
+from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.spec import MirrorSpec

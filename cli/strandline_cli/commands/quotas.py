@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from strandline_cli.client.admin import python_client
+from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin.quotas import Entity, alter_quota, list_quotas
 from strandline_cli.client.connection import Target, cluster_options
 from strandline_cli.client.denials import needs
@@ -127,7 +127,7 @@ def quotas() -> None:
 @needs(cluster="DescribeConfigs")
 def list_(entity: Entity, output: str, target: Target) -> None:
     """List all quotas, or those of a user or client id. -o wide shows exact numbers."""
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         found = list_quotas(admin, entity)
     items = [{"entity": quota.entity, "limits": quota.limits} for quota in found]
     if print_object(output, {"items": items}, (f"quota/{_name(quota.entity)}" for quota in found)):
@@ -160,7 +160,7 @@ def alter(assignments: Sequence[str], entity: Entity, target: Target) -> None:
     limits = dict(
         parse_limit(assignment) for text in assignments for assignment in re.split(r",(?=\s*[A-Za-z])", text)
     )
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         alter_quota(admin, entity, limits)
     shown = ", ".join(f"{key} {_limit(key, value)}" for key, value in limits.items())
     click.echo(f"quota/{printable(_name(entity))} configured: {shown}")
@@ -175,7 +175,7 @@ def delete(names: Sequence[str], entity: Entity, target: Target) -> None:
     """Delete the named limits of a user or client id, or all its limits."""
     _require(entity)
     keys = [parse_key(name) for text in names for name in text.split(",")]
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         current = {
             key: value
             for quota in list_quotas(admin, entity, exact=True)

@@ -11,7 +11,7 @@ import click
 from strandline_cli.client.admin import topics
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE
-from strandline_cli.client.admin.python_client import LazyAdmin
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import known_offsets
 from strandline_cli.output import plural, print_table, printable, warn
@@ -46,14 +46,14 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
     if len(described) > MAX_TOPICS:
         warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
         return
-    with contextlib.closing(LazyAdmin(target)) as python:
-        _add_partitions(target, admin, python, described)
-        for name, consumers in _consumers(AllGroups(target, admin, python), list(described)).items():
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        _add_partitions(target, admin, protocol, described)
+        for name, consumers in _consumers(AllGroups(target, admin, protocol), list(described)).items():
             described[name]["consumers"] = consumers
 
 
 def _add_partitions(
-    target: Target, admin: AdminClient, python: LazyAdmin, described: Mapping[str, Json]
+    target: Target, admin: AdminClient, protocol: ProtocolAdmin, described: Mapping[str, Json]
 ) -> None:
     online = {
         name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, -1)]
@@ -69,8 +69,7 @@ def _add_partitions(
     }
     stable = known_offsets(admin, leaders, "latest", committed=True)
     try:
-        with python.use() as python_admin:
-            tiers = topics.tier_offsets(python_admin, leaders)
+        tiers = topics.tier_offsets(protocol, leaders)
     except click.ClickException as error:
         warn(f"tiers are omitted: {error.message}")
         tiers = {}

@@ -54,7 +54,7 @@ def copy(
 
     from strandline_broker.seams.clock import SystemClock
     from strandline_broker.seams.local_network import LocalNetwork
-    from strandline_cli.mirror.endpoint import Endpoint
+    from strandline_cli.client.protocol.endpoint import Endpoint
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
     source, name = source.removeprefix("topic/"), name.removeprefix("topic/")
@@ -67,7 +67,7 @@ def copy(
     until_ms = until.number if until.kind is Kind.TIME else None
     request = CopyRequest(source, name, until_ms, _parse_groups(groups), allow_incomplete)
     target.metadata()  # explains a failed connection at once
-    endpoint = Endpoint.from_target(target)
+    endpoint = Endpoint(target.addresses, target.settings)
 
     async def run() -> None:
         await copy_topic(

@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
-from strandline_cli.client.admin import python_client
+from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.connection import (
     TIMEOUT_S,
@@ -71,7 +71,7 @@ def list_(topic: str | None, hanging: bool, output: str, target: Target) -> None
     if topic is not None or hanging:
         _list_writes(target, topic, output, hanging=hanging)
         return
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         found = queries.describe_transactions(admin, queries.list_ids(admin))
     if print_object(output, {"items": list(map(_object, found))}, map(_name, found)):
         return
@@ -123,10 +123,10 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
     blocked = [
         position for position, end in list_offsets(admin, stable, "latest").items() if stable[position] < end
     ]
-    with python_client.connect(target) as python_admin:
+    with protocol_admin.connect(target) as protocol:
         found = [
             write
-            for write in queries.open_writes(python_admin, blocked)
+            for write in queries.open_writes(protocol, blocked)
             if not (hanging and write.transactional_id)
         ]
     items = [
@@ -165,7 +165,7 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
 def describe(ids: Sequence[str], output: str, target: Target) -> None:
     """Show the state, producer and partitions of transactional ids."""
     wanted = _ids(ids)
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         found = queries.describe_transactions(admin, wanted)
     items = list(map(_object, found))
     if print_object(output, items[0] if len(ids) == 1 else {"items": items}, map(_name, found)):
@@ -215,7 +215,7 @@ def abort(
 
 
 def _abort_id(target: Target, name: str, *, yes: bool) -> None:
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         (found,) = queries.describe_transactions(admin, [name])
         if found.state != "Ongoing":
             raise click.ClickException(
@@ -243,7 +243,7 @@ def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int
         raise click.ClickException(
             f"{_OFFLINE}; bring them back first, because this transaction may be committed"
         )
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         writes = queries.open_writes(admin, [(topic, partition)])
         found = next((write for write in writes if write.start_offset == start_offset), None)
         if found is None:

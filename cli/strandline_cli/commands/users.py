@@ -35,7 +35,7 @@ from strandline_broker.security.users import (
     secret_of,
     users_of,
 )
-from strandline_cli.client.admin import python_client
+from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import users as remote
 from strandline_cli.client.connection import Target, cluster_options
 from strandline_cli.client.denials import needs
@@ -162,7 +162,7 @@ def add(
 def _add_remote(
     target: Target, name: str, password: str, wanted: Sequence[ScramMechanism], iterations: int
 ) -> None:
-    with python_client.connect(target) as admin:
+    with protocol_admin.connect(target) as admin:
         before = remote.list_users(admin).get(name, [])
         if before:
             warn(f"the previous password of {name} stops working")
@@ -181,7 +181,7 @@ def _add_remote(
 def remove(name: str, file: Path | None, target: Target) -> None:
     """Remove a user. Strandline's brokers close the user's connections within seconds."""
     if _uses_api(target, file):
-        with python_client.connect(target) as admin:
+        with protocol_admin.connect(target) as admin:
             known = remote.list_users(admin)
             mechanisms = known.get(name)
             if not mechanisms:
@@ -220,7 +220,7 @@ def list_(file: Path | None, output: str, target: Target) -> None:
     """List the users and their mechanisms."""
     known: dict[str, Any]
     if _uses_api(target, file):
-        with python_client.connect(target) as admin:
+        with protocol_admin.connect(target) as admin:
             known = remote.list_users(admin)
     else:
         known = _read(file)["users"] if file is not None else asyncio.run(_read_cluster(target.data_dir))

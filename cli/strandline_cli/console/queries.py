@@ -18,7 +18,7 @@ import click
 from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE, Group
-from strandline_cli.client.admin.python_client import LazyAdmin
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import NoResponseError, Target, explain, failed
 from strandline_cli.client.positions import Partition, known_offsets
 
@@ -41,7 +41,7 @@ class Queries:
     def __init__(self, target: Target) -> None:
         self._target = target
         self._admin: AdminClient | None = None
-        self._python: LazyAdmin | None = None
+        self._protocol: ProtocolAdmin | None = None
         self._lock = threading.Lock()
         self._counts: dict[tuple[Partition, range], int] = {}
         self._counts_expire_at = 0.0
@@ -64,7 +64,7 @@ class Queries:
                 attempt = self._copy_target()
                 self._admin = attempt.admin()
                 self._target = replace(attempt, server=attempt.addresses)
-                self._python = LazyAdmin(self._target)
+                self._protocol = ProtocolAdmin(self._target)
             # Polling refreshes OAuth tokens and drains the queue of connection errors.
             self._admin.poll(0)
             return self._copy_target(), self._admin
@@ -74,8 +74,8 @@ class Queries:
 
     def _groups(self) -> AllGroups:
         target, admin = self.connect()
-        assert self._python is not None, "connected"
-        return AllGroups(target, admin, self._python)
+        assert self._protocol is not None, "connected"
+        return AllGroups(target, admin, self._protocol)
 
     def _metadata(self) -> Any:
         from confluent_kafka import KafkaException

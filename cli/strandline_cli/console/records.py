@@ -30,7 +30,8 @@ from strandline_cli.client.connection import (
     permitted_topics,
     read_headers,
 )
-from strandline_cli.client.positions import LOOKAHEAD_OFFSETS, Position, known_offsets, list_offsets
+from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS
+from strandline_cli.client.positions import Position, known_offsets, list_offsets
 from strandline_cli.console import filters, payloads
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, is_text, json_line

@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
-import datetime
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire import append_mirrored, cold, schema
+from strandline_broker.wire import append_mirrored
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror.connections import Connections
-from strandline_cli.mirror.endpoint import Address
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Address
+from strandline_cli.client.protocol.router import (
+    TIMEOUT_S,
+    Router,
+    obey_throttle,
+)
+from strandline_cli.client.protocol.router import Key as Key
+from strandline_cli.client.protocol.router import by_topic as by_topic
 from strandline_cli.mirror.errors import RequestError, Side, check, error_of
 
 T = TypeVar("T")
-Key = tuple[str, int]
-"""A topic's name and a partition's index."""
-
-TIMEOUT_S: Final = 10.0
-_MAX_THROTTLE_S: Final = 30.0
-_MAX_ELEMENTS: Final = 5_000_000
-"""Most array elements in a response. The metadata of a partition has about seven."""
+CLIENT_ID: Final = "strandline-mirror"
+"""The copier's client id, unless its settings have `client.id`."""
 _MAX_COORDINATORS: Final = 50_000
 _METADATA_ATTEMPTS: Final = 3
 _NO_ID: Final = bytes(16)
@@ -75,25 +75,21 @@ class TopicInfo(NamedTuple):
         return base64.urlsafe_b64encode(self.id).decode().rstrip("=")
 
 
-class Cluster:
+class Cluster(Router):
     """Sends requests to one cluster. All coroutines raise RequestError, and none retries a rejected request."""
 
+    side: Side
+
     def __init__(self, side: Side, connections: Connections, expected_id: str | None = None) -> None:
-        self.side = side
+        super().__init__(side, connections, _READS | _WRITES if side is Side.TARGET else _READS)
         self._expected_id = expected_id
-        self.connections = connections
         self.id: str | None = None
         """The cluster id, or None until the first metadata has arrived."""
-        self.brokers: dict[int, Address] = {}
         self.topics: dict[str, TopicInfo] = {}
         """The selected topics, as of the last metadata."""
         self.denied: dict[str, RequestError] = {}
         """Topics that were requested by name and that the user may not describe."""
-        self.stale = asyncio.Event()
-        """Set when a response suggests that the metadata is out of date."""
-        self._versions = _READS | _WRITES if side is Side.TARGET else _READS
         self._coordinators: dict[str, Address] = {}
-        self._turn = 0
 
     async def refresh(self, names: Collection[str] | None, selected: Callable[[str], bool]) -> None:
         """Read the metadata of these topics, or of all topics, and keep the selected ones."""
@@ -114,7 +110,7 @@ class Cluster:
             message = f"its settings lead to the cluster {response.cluster_id} instead of {self._expected_id}"
             raise RequestError(self.side, message)
         self.id = response.cluster_id or "unknown"
-        self.brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
+        self.update_brokers(response)
         found, self.denied = {}, {}
         for topic in response.topics:
             if topic.is_internal or not selected(topic.name):
@@ -132,13 +128,6 @@ class Cluster:
         """Return a partition's leader, as of the last metadata."""
         topic = self.topics.get(key[0])
         return (topic and topic.leaders.get(key[1])) or Leader(-1, -1)
-
-    async def send(
-        self, api: ApiKey, body: Mapping[str, Any], broker: int | None = None, timeout_s: float = TIMEOUT_S
-    ) -> Any:
-        """Send a request to a broker, or to any broker, and return the response."""
-        address = await self._any_address() if broker is None else self._address(broker)
-        return await self._send(address, api, body, timeout_s)
 
     async def send_to_coordinator(
         self, group: str, api: ApiKey, body: Mapping[str, Any], read: Callable[[Any], T]
@@ -172,51 +161,10 @@ class Cluster:
             response = append_mirrored.decode_response_body(body)
         if len(response.results) != len(request.appends):
             raise RequestError(self.side, "the response to AppendMirrored is incomplete")
-        await _obey_throttle(response.throttle_time_ms / 1000)
+        await obey_throttle(response.throttle_time_ms / 1000)
         return list(response.results)
-
-    async def _send(self, address: Address, api: ApiKey, body: Mapping[str, Any], timeout_s: float) -> Any:
-        async with self.connections.use(address, timeout_s) as connection:
-            offered = connection.versions.get(api, ())
-            version = max((version for version in self._versions[api] if version in offered), default=None)
-            if version is None:
-                message = f"the broker lacks {api.display_name} version {self._versions[api][0]}"
-                raise RequestError(self.side, message, ErrorCode.UNSUPPORTED_VERSION)
-            cursor = schema.Cursor(
-                await connection.peer.request(api, version, cold.encode_request_body(api, version, body)), 0
-            )
-            cursor.budget = _MAX_ELEMENTS
-            response = schema.read_message(schema.struct_of(api, version, is_request=False), cursor)
-        await _obey_throttle(getattr(response, "throttle_time", datetime.timedelta()).total_seconds())
-        return response
-
-    def _address(self, broker: int) -> Address:
-        if broker not in self.brokers:
-            self.stale.set()
-            raise RequestError(self.side, "the partition has no leader", ErrorCode.LEADER_NOT_AVAILABLE)
-        return self.brokers[broker]
 
     async def _any_address(self) -> Address:
         """Return the brokers in turn, so that one broker with stale metadata cannot mislead the copier for long."""
-        bootstrap = await self.connections.bootstrap()
-        self._turn += 1
-        for addresses in (list(self.brokers.values()), bootstrap):
-            if working := [address for address in addresses if not self.connections.failed_recently(address)]:
-                return working[self._turn % len(working)]
-        everything = [*bootstrap, *self.brokers.values()]
-        return everything[self._turn % len(everything)]
-
-
-async def _obey_throttle(throttle_s: float) -> None:
-    if throttle_s > 0:
-        await asyncio.sleep(min(throttle_s, _MAX_THROTTLE_S))
-
-
-def by_topic(
-    rows: Iterable[tuple[Key, dict[str, Any]]], name_field: str = "name", index_field: str = "partition_index"
-) -> list[dict[str, Any]]:
-    """Nest the rows of partitions under their topics, as requests do."""
-    topics: dict[str, list[dict[str, Any]]] = {}
-    for (name, index), row in rows:
-        topics.setdefault(name, []).append({index_field: index, **row})
-    return [{name_field: name, "partitions": partitions} for name, partitions in topics.items()]
+        self.prefer_next_broker()
+        return await super()._any_address()

@@ -16,12 +16,12 @@ from typing import Final
 from strandline_broker.seams.clock import Clock, SystemClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.network import Network
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.mirror import calls, offsets, progress
 from strandline_cli.mirror.acls import Acls
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.connections import Connections
-from strandline_cli.mirror.endpoint import Endpoint
-from strandline_cli.mirror.errors import RequestError, Side
+from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
+from strandline_cli.mirror.errors import RequestError, Side, problem_of
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.promotion import Promotions
 from strandline_cli.mirror.records import Records
@@ -58,13 +58,13 @@ class Copier:
         clock: Clock | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """`source` and `target` are called again regularly to reload credentials. They may raise ClickException."""
+        """`source` and `target` are called again regularly to reload credentials. They may raise CommandError."""
         clock = clock or SystemClock()
         seams = network or LocalNetwork(), clock, rng or random.SystemRandom()
         self.mirror = Mirror(
             spec,
-            Cluster(Side.SOURCE, Connections(Side.SOURCE, source, *seams)),
-            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams), target_cluster_id),
+            Cluster(Side.SOURCE, Connections(Side.SOURCE, source, *seams, CLIENT_ID)),
+            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams, CLIENT_ID), target_cluster_id),
             clock,
         )
         self.topics = Topics(self.mirror)
@@ -193,7 +193,7 @@ class Copier:
             self.mirror.note(name, await step())
         except RequestError as error:
             if not (name == "acls" and progress.is_paused(self.mirror)):
-                self.mirror.note(name, error.problem(_SUBJECTS.get(name, "")))
+                self.mirror.note(name, problem_of(error, _SUBJECTS.get(name, "")))
 
     async def _repeat(self, name: str, step: Step, interval_s: float) -> None:
         while True:

@@ -1,14 +1,16 @@
-"""The one exception of the copier's requests, and the problem that a user sees for it."""
+"""The problem that a user sees for a failed request. The copier also imports the client's errors from here."""
 
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from strandline_broker.errors import ErrorCode
+from strandline_cli.client.protocol.errors import RequestError as RequestError
+from strandline_cli.client.protocol.errors import check as check
+from strandline_cli.client.protocol.errors import error_of as error_of
 from strandline_cli.mirror.status import Problem, Reason
 
-_MAX_MESSAGE_CHARACTERS: Final = 500
 _DENIED: Final = frozenset(
     {
         ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -54,44 +56,21 @@ class Side(StrEnum):
     TARGET = "target"
 
 
-class RequestError(Exception):
-    """A request failed. A failure without a response has the code NETWORK_EXCEPTION."""
-
-    def __init__(self, side: Side, message: str, code: ErrorCode = ErrorCode.NETWORK_EXCEPTION) -> None:
-        super().__init__(message[:_MAX_MESSAGE_CHARACTERS])
-        self.side = side
-        self.code = code
-
-    def problem(self, subject: str = "") -> Problem:
-        """Return the problem to report. `subject` names what the request was for."""
-        prefix = f"{subject}: " if subject else ""
-        is_source = self.side is Side.SOURCE
-        if self.code in _LOGIN_FAILED:
-            return Problem(
-                Reason.ACCESS_DENIED, f"{prefix}the login to the {self.side} failed: {self}; check sasl.*"
-            )
-        if self.code in _DENIED:
-            return Problem(
-                Reason.ACCESS_DENIED,
-                f"{prefix}the {self.side} denies access: {self}; `strandline mirror plan` lists what is missing",
-            )
-        if self.code in _TEMPORARY:
-            reason = Reason.SOURCE_UNAVAILABLE if is_source else Reason.TARGET_UNAVAILABLE
-            return Problem(reason, f"{prefix}the {self.side} is unavailable: {self}")
-        reason = Reason.SOURCE_REJECTED if is_source else Reason.TARGET_REJECTED
-        return Problem(reason, f"{prefix}the {self.side} rejects the request: {self}")
-
-
-def error_of(side: Side, row: Any) -> RequestError:
-    """Return the exception for a response, or a part of one, that has an error code."""
-    code = ErrorCode(row.error_code)
-    message = (getattr(row, "error_message", None) or "").rstrip(".")
-    if message.startswith("Request Request("):
-        message = ""  # Kafka describes the whole request, and not the missing permission
-    return RequestError(side, f"{code.name} ({message})" if message else code.name, code)
-
-
-def check(side: Side, row: Any) -> None:
-    """Raise RequestError if a response, or a part of one, has an error code."""
-    if row.error_code:
-        raise error_of(side, row)
+def problem_of(error: RequestError, subject: str = "") -> Problem:
+    """Return the problem to report. `subject` names what the request was for."""
+    prefix = f"{subject}: " if subject else ""
+    is_source = error.side is Side.SOURCE
+    if error.code in _LOGIN_FAILED:
+        return Problem(
+            Reason.ACCESS_DENIED, f"{prefix}the login to the {error.side} failed: {error}; check sasl.*"
+        )
+    if error.code in _DENIED:
+        return Problem(
+            Reason.ACCESS_DENIED,
+            f"{prefix}the {error.side} denies access: {error}; `strandline mirror plan` lists what is missing",
+        )
+    if error.code in _TEMPORARY:
+        reason = Reason.SOURCE_UNAVAILABLE if is_source else Reason.TARGET_UNAVAILABLE
+        return Problem(reason, f"{prefix}the {error.side} is unavailable: {error}")
+    reason = Reason.SOURCE_REJECTED if is_source else Reason.TARGET_REJECTED
+    return Problem(reason, f"{prefix}the {error.side} rejects the request: {error}")

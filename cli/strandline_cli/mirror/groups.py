@@ -12,7 +12,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.calls import Committed
 from strandline_cli.mirror.cluster import Cluster, Key, by_topic
-from strandline_cli.mirror.errors import RequestError, check
+from strandline_cli.mirror.errors import RequestError, check, problem_of
 from strandline_cli.mirror.spec import Selector, selects
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import Problem, Reason
@@ -75,7 +75,7 @@ class Groups:
                     problems.append(
                         Problem(Reason.GROUPS_NOT_COPIED, message)
                         if has_members
-                        else error.problem(f"group {name}")
+                        else problem_of(error, f"group {name}")
                     )
 
             await calls.for_each(sorted(groups), copy_group)
@@ -153,7 +153,7 @@ async def _list_groups(
             response = await cluster.send(ApiKey.LIST_GROUPS, {}, broker)
             check(cluster.side, response)
         except RequestError as error:
-            problems.append(error.problem("groups"))
+            problems.append(problem_of(error, "groups"))
             return
         for group in response.groups:
             if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
@@ -178,7 +178,7 @@ async def _check_prefixes(source: Cluster, prefixes: Sequence[str]) -> list[Prob
     try:
         response = await source.send(ApiKey.DESCRIBE_GROUPS, body)
     except RequestError as error:
-        return [error.problem("groups")]
+        return [problem_of(error, "groups")]
     return [
         Problem(
             Reason.ACCESS_DENIED,

@@ -8,7 +8,7 @@ from typing import Final
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cluster.mirroring import checkpoint_group
 
@@ -139,7 +139,7 @@ async def save_checkpoints(mirror: Mirror) -> None:
         try:
             await mirror.save(topic)
         except RequestError as error:
-            problem = error.problem(f"group {checkpoint_group(topic.name)}")
+            problem = problem_of(error, f"group {checkpoint_group(topic.name)}")
         topic.note("save", problem, mirror.clock.monotonic())
 
     due = [topic for topic in mirror.handled() if not topic.frozen and any(map(is_due, topic.existing))]

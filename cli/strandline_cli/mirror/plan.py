@@ -13,7 +13,7 @@ from strandline_cli.mirror import calls, offsets, rules
 from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, describe_acls
 from strandline_cli.mirror.cluster import Cluster, Key
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.errors import RequestError, check
+from strandline_cli.mirror.errors import RequestError, check, problem_of
 from strandline_cli.mirror.state import Topic
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.acl import AclRule, Operation, Permission
@@ -131,7 +131,7 @@ def _noting(plan: Plan, subject: str) -> Iterator[None]:
     try:
         yield
     except RequestError as error:
-        problem = error.problem(subject)
+        problem = problem_of(error, subject)
         plan.problems.append(
             problem._replace(message=problem.message.partition("; `strandline mirror plan`")[0])
         )

@@ -12,9 +12,8 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-import click
-
-from strandline_cli.mirror.endpoint import Endpoint
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror.resource import report_of
 from strandline_cli.mirror.resource_report import LagClock, build_report
 from strandline_cli.mirror.spec import MirrorSpec
@@ -29,10 +28,10 @@ POLL_S: Final = 2.0
 
 
 def mounted_endpoint(directory: Path, side: str) -> Endpoint:
-    """Read the Secret of `spec.source` or `spec.target`, which the kubelet keeps current. Raises ClickException."""
+    """Read the Secret of `spec.source` or `spec.target`, which the kubelet keeps current. Raises CommandError."""
     path = directory / side / "client.properties"
     if not path.exists():
-        raise click.ClickException(f"the Secret of spec.{side} does not exist, or has no key {path.name}")
+        raise CommandError(f"the Secret of spec.{side} does not exist, or has no key {path.name}")
     return Endpoint.from_file(path)
 
 

@@ -19,7 +19,7 @@ from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, QUERY, Append
 from strandline_cli.mirror import calls, offsets, progress
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
@@ -114,7 +114,7 @@ class Promotions:
         try:
             problem = await self._promote(request, topics)
         except RequestError as error:
-            problem = error.problem("promotion")
+            problem = problem_of(error, "promotion")
             self._topics.rediscover(Side.TARGET)
         finally:
             for topic in topics:
@@ -167,7 +167,7 @@ class Promotions:
                 problems.append(
                     Problem(Reason.PROMOTION_NOT_APPLIED, message)
                     if is_declared
-                    else error.problem(topic.name)
+                    else problem_of(error, topic.name)
                 )
                 return
             topic.promoted = True

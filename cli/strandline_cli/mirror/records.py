@@ -20,7 +20,7 @@ from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, AppendMirroredRequest, MirroredResult
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS
-from strandline_cli.mirror.errors import RequestError, Side, error_of
+from strandline_cli.mirror.errors import RequestError, Side, error_of, problem_of
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.state import Mirror, Partition
 from strandline_cli.mirror.status import Problem, Reason
@@ -262,7 +262,7 @@ class Records:
         mirror = self._mirror
         (mirror.source if error.side is Side.SOURCE else mirror.target).stale.set()
         for partition in partitions:
-            partition.fail(error.problem(partition.name), mirror.clock.monotonic())
+            partition.fail(problem_of(error, partition.name), mirror.clock.monotonic())
 
 
 def _needs_checkpoint(partition: Partition) -> bool:

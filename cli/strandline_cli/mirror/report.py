@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from strandline_cli.mirror.status import TopicState
-from strandline_cli.output import format_table, plural, printable
+from strandline_cli.text import format_table, plural, printable
 
 Json = Mapping[str, Any]
 _MAX_PER_REASON: Final = 10

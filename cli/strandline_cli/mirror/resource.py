@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-import click
-
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import TopicState
 from strandline_cluster.model import MIRROR, Object
@@ -33,7 +32,7 @@ def selected_topics(mirror: Object, selectors: Sequence[Selector]) -> list[dict[
 
 
 def selectors_for(mirror: Object, names: Sequence[str], *, force: bool) -> list[Selector]:
-    """Return the selectors for a command's arguments. A name that no topic has is a prefix. Raises ClickException.
+    """Return the selectors for a command's arguments. A name that no topic has is a prefix. Raises CommandError.
 
     If the report does not list all topics, only a prefix of `spec.topics` counts as one, because a promotion is permanent.
     """
@@ -53,7 +52,7 @@ def _check_selection(mirror: Object, selectors: Sequence[Selector]) -> None:
     report = report_of(mirror)
     for selector in selectors if report.get("topics") and not report.get("omittedTopics") else ():
         if not selected_topics(mirror, [selector]):
-            raise click.ClickException(
+            raise CommandError(
                 f"the mirror has no topic {selector.text}; list them with: strandline mirror status"
             )
 
@@ -64,12 +63,12 @@ async def request_promotion(store: ClusterStore, mirror: Object, selectors: Sequ
 
 
 async def cancel_promotion(store: ClusterStore, mirror: Object, names: Sequence[str]) -> None:
-    """Remove the entries with these names or prefixes from `spec.promote`, or all. Raises ClickException, StoreError."""
+    """Remove the entries with these names or prefixes from `spec.promote`, or all. Raises CommandError, StoreError."""
 
     def without(entries: Sequence[Selector]) -> list[Selector]:
         for name in set(names).difference(entry.text for entry in entries):
             listed = ", ".join(repr(entry.text) for entry in entries) or "nothing"
-            raise click.ClickException(f"spec.promote has no entry {name}; it lists {listed}")
+            raise CommandError(f"spec.promote has no entry {name}; it lists {listed}")
         return [entry for entry in entries if names and entry.text not in names]
 
     await _change_promote(store, mirror, without)
@@ -107,7 +106,7 @@ async def wait_for_promotion(
 ) -> Object:
     """Return the Mirror once the selected topics are promoted. `show` gets each new reason for waiting.
 
-    Raises ClickException if the selectors select nothing or a selected topic has stalled, and StoreError.
+    Raises CommandError if the selectors select nothing or a selected topic has stalled, and StoreError.
     """
     shown = ""
     while True:
@@ -133,7 +132,7 @@ def _is_promoted(mirror: Object, selectors: Sequence[Selector]) -> bool:
     forced = [selector for selector in MirrorSpec.from_manifest(mirror).promote if selector.force]
     for topic in topics:
         if topic["state"] == TopicState.STALLED and not selects(forced, topic["name"]):
-            raise click.ClickException(
+            raise CommandError(
                 f"{topic['name']} has stalled, so it is not promoted; see the cause with: strandline mirror status. "
                 "The request stays in spec.promote"
             )

@@ -13,7 +13,7 @@ import orjson
 
 from strandline_cli.mirror.spec import MirrorSpec, selects
 from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus, format_time
-from strandline_cli.output import plural
+from strandline_cli.text import plural
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.mirror_status import NOTE, PROMOTED, STALLED, WAITING
 

@@ -9,7 +9,7 @@ from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, logger
 from strandline_cli.mirror.status import Problem, Reason
 
@@ -23,7 +23,7 @@ async def resume(mirror: Mirror, partition: Partition) -> None:
         problem = await _verify(mirror, partition)
     except RequestError as error:
         (mirror.source if error.side is Side.SOURCE else mirror.target).stale.set()
-        problem = error.problem(partition.name)
+        problem = problem_of(error, partition.name)
     except DecodeError as error:
         problem = Problem(Reason.SOURCE_REJECTED, f"{partition.name}: a batch is unreadable: {error}")
     if problem is not None:

@@ -13,21 +13,20 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-import click
-
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.positions import LOOKAHEAD_OFFSETS, name_offsets
+from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror import calls, checkpoint, rules
 from strandline_cli.mirror.acls import describe_acls
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.connections import Connections
+from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.endpoint import Endpoint
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Reason, format_time
@@ -78,7 +77,7 @@ class CopyPlan(NamedTuple):
 
 
 class TopicCopier:
-    """Call `plan`, `run` and `close`. The coroutines raise ClickException."""
+    """Call `plan`, `run` and `close`. The coroutines raise CommandError."""
 
     def __init__(
         self, request: CopyRequest, endpoint: Endpoint, network: Network, clock: Clock, rng: random.Random
@@ -86,7 +85,9 @@ class TopicCopier:
         self._request = request
         self._endpoint = endpoint
         self._network, self._clock, self._rng = network, clock, rng
-        self._cluster = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: endpoint, network, clock, rng))
+        self._cluster = Cluster(
+            Side.TARGET, Connections(Side.TARGET, lambda: endpoint, network, clock, rng, CLIENT_ID)
+        )
 
     def close(self) -> None:
         """Close the connections."""
@@ -119,8 +120,8 @@ class TopicCopier:
             await self._check_compaction(plan)
             copier.update(replace(spec, promote=selected))
             return await self._wait(copier, task, lambda status: status.promoted, show_progress)
-        except click.ClickException as error:
-            raise click.ClickException(
+        except CommandError as error:
+            raise CommandError(
                 f"{error.message}. {request.name} is not writable, if it was created. Run this command again to "
                 f"resume, or remove it with: strandline topics delete {request.name}"
             ) from None
@@ -137,7 +138,7 @@ class TopicCopier:
             lambda: self._compaction_warnings(plan),
         ):
             # The copy is complete, even if its source is gone or unreadable by now.
-            with contextlib.suppress(click.ClickException, DecodeError):
+            with contextlib.suppress(CommandError, DecodeError):
                 warnings += await check_result()
         return warnings
 
@@ -210,15 +211,15 @@ class TopicCopier:
             problems = status.all_problems()
             for reason, message in problems if now > progressed_at + _STALLED_S else ():
                 if reason is Reason.SOURCE_DELETED:
-                    raise click.ClickException(f"{self._request.source} was deleted during the copy")
+                    raise CommandError(f"{self._request.source} was deleted during the copy")
                 if reason is Reason.ACCESS_DENIED:
-                    raise click.ClickException(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
+                    raise CommandError(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
                 if reason not in (*UNAVAILABLE, Reason.SETTINGS_DIFFER):
-                    raise click.ClickException(message.removesuffix(f"; {rules.COPY_AGAIN}"))
+                    raise CommandError(message.removesuffix(f"; {rules.COPY_AGAIN}"))
             if now > progressed_at + _GIVE_UP_S:
                 problems += [blocker for topic in status.topics for blocker in topic.blockers]
                 cause = f": {problems[0].message}" if problems else ""
-                raise click.ClickException(f"no progress for {_GIVE_UP_S:.0f} s{cause}")
+                raise CommandError(f"no progress for {_GIVE_UP_S:.0f} s{cause}")
         task.result()
         raise AssertionError("the copier runs until it is cancelled")
 
@@ -229,18 +230,16 @@ class TopicCopier:
             try:
                 await self._cluster.refresh(names, names.__contains__)
                 for name, denial in self._cluster.denied.items():
-                    raise click.ClickException(f"{name}: {denial}; the copy needs {_PERMISSIONS}")
+                    raise CommandError(f"{name}: {denial}; the copy needs {_PERMISSIONS}")
                 if names[0] not in self._cluster.topics:
-                    raise click.ClickException(
-                        f"there is no topic {names[0]}; list topics with: strandline topics"
-                    )
+                    raise CommandError(f"there is no topic {names[0]}; list topics with: strandline topics")
                 return await work()
             except RequestError as error:
-                reason = error.problem().reason
+                reason = problem_of(error).reason
                 if reason is Reason.ACCESS_DENIED:
-                    raise click.ClickException(f"{error}; the copy needs {_PERMISSIONS}") from None
+                    raise CommandError(f"{error}; the copy needs {_PERMISSIONS}") from None
                 if reason not in UNAVAILABLE or self._clock.monotonic() > deadline:
-                    raise click.ClickException(str(error)) from None
+                    raise CommandError(str(error)) from None
             await asyncio.sleep(_RETRY_S)
 
     async def _plan(self) -> CopyPlan:
@@ -262,9 +261,7 @@ class TopicCopier:
         times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
         if not times and not stored:
             before = f" from before {format_time(request.until_ms)}" if request.until_ms is not None else ""
-            raise click.ClickException(
-                f"{request.source} has no records{before}, so there is nothing to copy"
-            )
+            raise CommandError(f"{request.source} has no records{before}, so there is nothing to copy")
         theirs = await self._settings(request.source)
         settings = rules.copied_settings(theirs) | {MIRROR_SOURCE: origin}
         starts = {index: row.offset for index, row in (await self._list_offsets(calls.EARLIEST)).items()}
@@ -278,13 +275,13 @@ class TopicCopier:
         return plan
 
     async def _stored_ends(self, origin: str) -> dict[int, int]:
-        """Return the cut of an interrupted copy. Raises ClickException if the name belongs to any other topic."""
+        """Return the cut of an interrupted copy. Raises CommandError if the name belongs to any other topic."""
         name = self._request.name
         if (existing := self._cluster.topics.get(name)) is None:
             return {}
         settings = {key: setting.value for key, setting in (await self._settings(name)).items()}
         if not is_following(settings) or settings[MIRROR_SOURCE] != origin:
-            raise click.ClickException(f"the topic {name} exists already; choose another name")
+            raise CommandError(f"the topic {name} exists already; choose another name")
         offsets = await calls.fetch_offsets(self._cluster, checkpoint_group(name))
         found = {index: checkpoint.decode(*entry, existing.id_text) for (_, index), entry in offsets.items()}
         return {index: entry.cut for index, entry in found.items() if entry and entry.cut is not None}
@@ -329,9 +326,9 @@ class TopicCopier:
         return [f"{len(lost)} of the ACLs of {source} do not apply to {name}. {effect}"] if lost else []
 
     async def _check_compaction(self, plan: CopyPlan) -> None:
-        """Raise ClickException if a record after the cut may have replaced one before it."""
+        """Raise CommandError if a record after the cut may have replaced one before it."""
         if not self._request.allow_incomplete and (gap := await self._find_gap(plan)) is not None:
-            raise click.ClickException(
+            raise CommandError(
                 f"compaction has removed {gap}, so keys that changed later may be missing from the copy or have an "
                 "older value; pass --allow-incomplete to copy what remains"
             )

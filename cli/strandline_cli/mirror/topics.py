@@ -15,7 +15,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
 from strandline_cluster.mirroring import (
@@ -141,7 +141,7 @@ class Topics:
             mirror.target.denied.get(topic.name),
         )
         error = next((error for error in errors if isinstance(error, RequestError)), None)
-        topic.note("describe", error.problem(topic.name) if error and not topic.promoted else None, now)
+        topic.note("describe", problem_of(error, topic.name) if error and not topic.promoted else None, now)
         topic.mismatch.set(self._mismatch(topic), now)
         topic.source = source if topic.mismatch.problem is None else None
         if topic.mismatch.problem is not None and topic.mismatch.problem.reason is Reason.TARGET_EXISTS:
@@ -210,7 +210,7 @@ class Topics:
         try:
             offsets = await calls.fetch_offsets(mirror.target, group := checkpoint_group(topic.name))
         except RequestError as error:
-            topic.note("load", error.problem(f"group {group}"), mirror.clock.monotonic())
+            topic.note("load", problem_of(error, f"group {group}"), mirror.clock.monotonic())
             return
         topic.note("load", None, 0)
         if topic.partitions:
@@ -254,7 +254,7 @@ class Topics:
             else:
                 await self._alter(topic)
         except RequestError as error:
-            problem = error.problem(topic.name)
+            problem = problem_of(error, topic.name)
             if problem.reason is Reason.TARGET_REJECTED and topic.target is not None:
                 problem = Problem(Reason.SETTINGS_DIFFER, self._explain_differences(topic, error))
             if problem.reason not in UNAVAILABLE:

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 from typing import Any
 from uuid import UUID
 
-from strandline_cli.output import plural
 from strandline_cli.restore.target import SourceState
+from strandline_cli.text import plural
 from strandline_cluster.flush import describe
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.validation.quantity import format_time

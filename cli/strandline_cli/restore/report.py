@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import Any
 
-from strandline_cli.output import format_table, plural
 from strandline_cli.restore.access import RestoredAccess
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.point_report import PointReport
 from strandline_cli.restore.target import matches_flush
+from strandline_cli.text import format_table, plural
 from strandline_cluster.flush import is_opted_out
 from strandline_cluster.validation.quantity import format_time, size
 from strandline_operator.controller.conditions import first_names

@@ -3,15 +3,16 @@
 import asyncio
 from functools import partial
 
-import click
 from tests.harness.in_process import eventually, leads, run
 from tests.harness.mirrors import SPEC, pair
 
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import AppendMirroredRequest
-from strandline_cli.mirror import calls, connections, offsets
+from strandline_cli.client.protocol import connections
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
+from strandline_cli.mirror import calls, offsets
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.state import Mirror
 from strandline_cli.mirror.status import Reason, TopicState
 
@@ -238,7 +239,7 @@ def test_the_copier_reads_its_settings_again(tmp_path, monkeypatch):
 
             def load():
                 if not files:
-                    raise click.ClickException("client.properties: No such file or directory")
+                    raise CommandError("client.properties: No such file or directory")
                 return files[0]
 
             copier = Copier(

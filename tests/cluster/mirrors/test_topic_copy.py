@@ -6,7 +6,6 @@ import random
 from datetime import timedelta
 from unittest import mock
 
-import click
 import pytest
 from tests.harness.in_process import cluster, eventually, leads, run, running, until
 from tests.harness.points.cluster import COMPACTED, SMALL_SEGMENTS, consume, source
@@ -17,11 +16,12 @@ from tests.harness.txn.cluster import leader_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.topic_copy import copy_topic
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror import calls, records
 from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.connections import Connections
-from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.errors import Side
 from strandline_cli.mirror.status import format_time
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
@@ -183,14 +183,14 @@ def test_a_useless_request_changes_nothing(tmp_path):
     async def scenario():
         async with one_broker(tmp_path) as place:
             await place.write((place.now_ms(), None, b"a"))
-            with pytest.raises(click.ClickException, match="has no records from before"):
+            with pytest.raises(CommandError, match="has no records from before"):
                 await place.copy(place.now_ms() - 1000)
             assert place.name not in place.broker.view.topics
             await place.copy(None)
-            with pytest.raises(click.ClickException, match="exists already"):
+            with pytest.raises(CommandError, match="exists already"):
                 await place.copy(None)
             place.topic = "order"
-            with pytest.raises(click.ClickException, match="there is no topic order;"):
+            with pytest.raises(CommandError, match="there is no topic order;"):
                 await place.copy(None)
 
     run(scenario())
@@ -205,7 +205,7 @@ def test_a_value_that_compaction_removed_needs_allow_incomplete(tmp_path, is_dur
             copier = place.copier(cut_ms)
             plan = await copier.plan() if is_during_copy else None
             await place.compacted(1)
-            with pytest.raises(click.ClickException, match=r"orders-0 at offset 1.*--allow-incomplete"):
+            with pytest.raises(CommandError, match=r"orders-0 at offset 1.*--allow-incomplete"):
                 await copier.run(plan or await copier.plan(), lambda _: None)
             copier.close()
             assert (place.name in place.broker.view.topics, await place.is_writable()) == (
@@ -230,7 +230,7 @@ def test_earlier_compaction_is_harmless_within_the_compaction_lag(tmp_path):
             assert (await place.values())[0] == (1, b"second" * 30)
             await asyncio.sleep(60)
             place.name = "too-late"
-            with pytest.raises(click.ClickException, match="compaction has removed"):
+            with pytest.raises(CommandError, match="compaction has removed"):
                 await place.copy(cut_ms)
 
     run(scenario())
@@ -283,7 +283,7 @@ def test_a_tenant_copies_within_its_prefix_and_learns_when_records_expire(tmp_pa
             assert f"begin to expire at {format_time(written_ms + 7 * DAY_MS)}" in printed
             assert "ACLs are not copied" in printed
             place.name = "billing.orders"
-            with pytest.raises(click.ClickException, match="TOPIC_AUTHORIZATION_FAILED"):
+            with pytest.raises(CommandError, match="TOPIC_AUTHORIZATION_FAILED"):
                 await place.copy(None)
 
             place.topic, place.name, place.client = "billing.rates", "shop.rates", await site.client("admin")
@@ -348,9 +348,7 @@ def test_a_copy_that_retention_overtakes_stays_read_only(tmp_path):
             await interrupt(place)
             topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 10}]}]
             await place.client.ask(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": WAIT})
-            with pytest.raises(
-                click.ClickException, match=r"deleted offsets 1 to 9 before they were copied\. "
-            ):
+            with pytest.raises(CommandError, match=r"deleted offsets 1 to 9 before they were copied\. "):
                 await place.copy(None)
             assert not await place.is_writable()
 
@@ -366,7 +364,7 @@ def test_records_that_expire_between_the_plan_and_the_first_batch_are_reported(t
             plan = await copier.plan()
             topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 1}]}]
             await place.client.ask(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": WAIT})
-            with pytest.raises(click.ClickException, match="deleted offsets 0 to 0 before they were copied"):
+            with pytest.raises(CommandError, match="deleted offsets 0 to 0 before they were copied"):
                 await copier.run(plan, lambda _: None)
             copier.close()
 
@@ -380,7 +378,7 @@ def test_a_copy_whose_source_is_deleted_stays_read_only(tmp_path):
             copier = place.copier(None)
             plan = await copier.plan()
             await place.client.ask(ApiKey.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": WAIT})
-            with pytest.raises(click.ClickException, match="orders was deleted during the copy"):
+            with pytest.raises(CommandError, match="orders was deleted during the copy"):
                 await copier.run(plan, lambda _: None)
             copier.close()
             assert not await place.is_writable()

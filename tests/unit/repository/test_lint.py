@@ -43,9 +43,9 @@ def test_banned_words(check):
 
 def test_private_members(check):
     folder = "cli/strandline_cli/client/admin"
-    text = "self._client.close()\nrow._replace(a=KafkaError._SSL)\nself._client._manager\nfrom kafka.admin import _acls\n"
-    files = {f"{folder}/a.py": text, f"{folder}/python_internals.py": text}
-    assert check(source_rules.private_members, files) == [f"{folder}/a.py:3", f"{folder}/a.py:4"]
+    text = "self._client.close()\nrow._replace(a=KafkaError._SSL)\nself._client._manager\n"
+    files = {f"{folder}/a.py": text}
+    assert check(source_rules.private_members, files) == [f"{folder}/a.py:3"]
 
 
 def test_unused_modules(check):

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import denials
-from strandline_cli.client.admin.python_client import PythonAdmin, error_of
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of
 from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, result_of
 from strandline_cluster import acl
 
@@ -132,13 +133,11 @@ def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
     return failures
 
 
-def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
+def delete_acls(admin: ProtocolAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     """Delete exactly these ACLs, and return the reason for each one that remains.
 
     librdkafka's Python binding drops the error of a matching ACL, so it would report such an ACL as deleted.
     """
-    from kafka.protocol.admin import DeleteAclsRequest
-
     failures = {
         rule: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
         for rule in acls
@@ -146,18 +145,18 @@ def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     }
     known = [rule for rule in acls if rule not in failures]
     filters = [
-        DeleteAclsRequest.DeleteAclsFilter(
-            resource_type_filter=int(acl.ResourceType.parse(rule.resource_type)),
-            resource_name_filter=rule.resource_name,
-            pattern_type_filter=int(acl.PatternType.parse(rule.pattern_type)),
-            principal_filter=rule.principal,
-            host_filter=rule.host,
-            operation=int(acl.Operation.parse(rule.operation)),
-            permission_type=int(acl.Permission.parse(rule.permission)),
-        )
+        {
+            "resource_type_filter": int(acl.ResourceType.parse(rule.resource_type)),
+            "resource_name_filter": rule.resource_name,
+            "pattern_type_filter": int(acl.PatternType.parse(rule.pattern_type)),
+            "principal_filter": rule.principal,
+            "host_filter": rule.host,
+            "operation": int(acl.Operation.parse(rule.operation)),
+            "permission_type": int(acl.Permission.parse(rule.permission)),
+        }
         for rule in known
     ]
-    results = admin.send(DeleteAclsRequest(filters=filters)).filter_results
+    results = admin.send(ApiKey.DELETE_ACLS, {"filters": filters}).filter_results
     for rule, result in zip(known, results, strict=True):
         for part in (result, *result.matching_acls):
             if part.error_code:

@@ -1,4 +1,4 @@
-"""One interface to groups of all types. librdkafka serves consumer groups, and kafka-python serves share groups."""
+"""One interface to groups of all types. librdkafka serves consumer groups, and our own client serves share groups."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 
 from strandline_cli.client.admin import groups, share_groups
 from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
-from strandline_cli.client.admin.python_client import LazyAdmin, UnsupportedSettingError
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition
@@ -22,17 +22,16 @@ if TYPE_CHECKING:
 class AllGroups:
     """The groups of a cluster. All methods raise ClickException."""
 
-    def __init__(self, target: Target, admin: AdminClient, python: LazyAdmin) -> None:
+    def __init__(self, target: Target, admin: AdminClient, protocol: ProtocolAdmin) -> None:
         self._target = target
         self._admin = admin
-        self._python = python
+        self._protocol = protocol
 
     def list_all(self) -> tuple[dict[str, GroupListing], list[str]]:
         """Return the groups of all types by name, and the reasons why some may be missing."""
         found, errors = groups.list_groups(self._admin)
         try:
-            with self._python.use() as python:
-                others, other_errors = groups.list_other_groups(python)
+            others, other_errors = groups.list_other_groups(self._protocol)
         except click.ClickException as error:
             others, other_errors = {}, [error.message]
         # A broker that failed one client has usually failed both.
@@ -60,8 +59,7 @@ class AllGroups:
         found = groups.describe_groups(self._admin, consumers, skip_failed=skip_failed)
         for name in (listing.name for listing in listings if listing.type == SHARE):
             try:
-                with self._python.use() as python:
-                    group = share_groups.describe_group(python, name)
+                group = share_groups.describe_group(self._protocol, name)
             except click.ClickException:
                 if not skip_failed:
                     raise
@@ -75,10 +73,11 @@ class AllGroups:
         if group.members or group.state != groups.DEAD:
             return group
         try:
-            with self._python.use() as python:
-                return (
-                    share_groups.describe_group(python, name) if share_groups.is_supported(python) else None
-                )
+            return (
+                share_groups.describe_group(self._protocol, name)
+                if share_groups.is_supported(self._protocol)
+                else None
+            )
         except UnsupportedSettingError:
             # Commands for consumer groups must work with every setting of librdkafka. A listing reports the reason.
             return None
@@ -94,8 +93,7 @@ class AllGroups:
         """Return the committed offsets of a consumer group, or the start offsets of a share group, which may be unknown."""
         if group.type != SHARE:
             return groups.committed_offsets(self._admin, [group.name])[group.name]
-        with self._python.use() as python:
-            found = share_groups.start_offsets(python, group.name)
+        found = share_groups.start_offsets(self._protocol, group.name)
         return {partition: offset.start for partition, offset in found.items()}
 
     def set_offsets(self, group: Group, offsets: Offsets) -> None:
@@ -103,17 +101,15 @@ class AllGroups:
         if group.type != SHARE:
             groups.commit_offsets(self._admin, group.name, offsets)
             return
-        with self._python.use() as python:
-            share_groups.alter_offsets(python, group.name, offsets)
+        share_groups.alter_offsets(self._protocol, group.name, offsets)
 
     def delete_offsets(self, group: Group, topic: str) -> None:
         """Delete the offsets that a group without members has in a topic."""
         partitions = [] if group.type == SHARE else [key for key in self.offsets(group) if key[0] == topic]
-        with self._python.use() as python:
-            if group.type == SHARE:
-                share_groups.delete_offsets(python, group.name, topic)
-            else:
-                groups.delete_offsets(python, group.name, partitions)
+        if group.type == SHARE:
+            share_groups.delete_offsets(self._protocol, group.name, topic)
+        else:
+            groups.delete_offsets(self._protocol, group.name, partitions)
 
     def topic_lags(
         self, described: Mapping[str, Group], topics: Collection[str] | None = None
@@ -141,10 +137,11 @@ class AllGroups:
         progress = []
         for group in shared:
             try:
-                with self._python.use() as python:
-                    known = (
-                        {} if group.state == groups.DEAD else share_groups.start_offsets(python, group.name)
-                    )
+                known = (
+                    {}
+                    if group.state == groups.DEAD
+                    else share_groups.start_offsets(self._protocol, group.name)
+                )
             except click.ClickException:
                 if skip_failed:
                     continue
@@ -179,5 +176,5 @@ class AllGroups:
 def connect(target: Target) -> tuple[AdminClient, AllGroups]:
     """Return the clients for the running command, which closes them when it ends."""
     admin = target.admin()
-    python = click.get_current_context().with_resource(contextlib.closing(LazyAdmin(target)))
-    return admin, AllGroups(target, admin, python)
+    protocol = click.get_current_context().with_resource(contextlib.closing(ProtocolAdmin(target)))
+    return admin, AllGroups(target, admin, protocol)

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import topics as admin_topics
-from strandline_cli.client.admin.python_client import PythonAdmin, error_of
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 from strandline_cli.client.connection import TIMEOUT_S, Target, explain, result_of
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
@@ -101,22 +102,19 @@ def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]
     return found, [explain(error) for error in listed.errors]
 
 
-def list_other_groups(admin: PythonAdmin) -> tuple[dict[str, GroupListing], list[str]]:
+def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], list[str]]:
     """Like `list_groups`, for the groups that librdkafka omits, such as share groups and Kafka Connect's."""
-    from kafka.protocol.admin import ListGroupsRequest
-
     found, errors = {}, []
     for broker_id in admin.broker_ids():
         try:
-            response = admin.send_once(ListGroupsRequest(), broker_id, _LIST_TIMEOUT_S)
-            if response.error_code:
-                raise error_of(response.error_code, None)
+            response = admin.send_once(ApiKey.LIST_GROUPS, {}, broker_id, _LIST_TIMEOUT_S)
+            check(response)
         except click.ClickException as error:
             errors.append(f"broker {broker_id}: {error.message}")
             continue
         for group in response.groups:
             if group.protocol_type not in ("", "consumer"):
-                state = re.sub(r"\B([A-Z])", r" \1", group.group_state or "unknown").lower()
+                state = re.sub(r"\B([A-Z])", r" \1", getattr(group, "group_state", "") or "unknown").lower()
                 found[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
     return found, errors
 
@@ -178,16 +176,16 @@ def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
             raise click.ClickException(f"{result.topic}-{result.partition}: {explain(result.error)}")
 
 
-def delete_offsets(admin: PythonAdmin, name: str, partitions: Iterable[Partition]) -> None:
+def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partition]) -> None:
     """Delete a group's committed offsets in these partitions."""
-    from kafka import TopicPartition
+    from strandline_cli.client.protocol.router import by_topic
 
-    wanted = [TopicPartition(*partition) for partition in partitions]
-    for (topic, number), error in admin.call(
-        lambda client: client.delete_group_offsets(name, wanted)
-    ).items():
-        if error.errno:
-            raise error_of(error.errno, None, f"{topic}-{number}")
+    body = {"group_id": name, "topics": by_topic((partition, {}) for partition in partitions)}
+    _, response = admin.send_to_coordinator(name, ApiKey.OFFSET_DELETE, body)
+    check(response)
+    for topic in response.topics:
+        for row in topic.partitions:
+            check(row, f"{topic.name}-{row.partition_index}")
 
 
 def topic_lags(

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from strandline_cli.client.admin.python_client import PythonAdmin, check
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 
 Entity = Mapping[str, str | None]
 """Names by entity type (`user`, `client-id`, `ip`). None stands for the type's default."""
@@ -19,16 +20,14 @@ class Quota:
     limits: Mapping[str, float]
 
 
-def list_quotas(admin: PythonAdmin, entity: Entity, *, exact: bool = False) -> list[Quota]:
+def list_quotas(admin: ProtocolAdmin, entity: Entity, *, exact: bool = False) -> list[Quota]:
     """Return the quotas whose entity includes `entity`, or with `exact` equals it."""
-    from kafka.protocol.admin import DescribeClientQuotasRequest as Request
-
     components = [
         # Match type 0 selects a name, and 1 selects the default.
-        Request.ComponentData(entity_type=kind, match_type=int(name is None), match=name)
+        {"entity_type": kind, "match_type": int(name is None), "match": name}
         for kind, name in entity.items()
     ]
-    response = admin.send(Request(components=components, strict=exact))
+    response = admin.send(ApiKey.DESCRIBE_CLIENT_QUOTAS, {"components": components, "strict": exact})
     check(response)
     found = [
         Quota(
@@ -45,16 +44,11 @@ def list_quotas(admin: PythonAdmin, entity: Entity, *, exact: bool = False) -> l
     return sorted(found, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
 
 
-def alter_quota(admin: PythonAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
+def alter_quota(admin: ProtocolAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
     """Set limits of an entity. None removes a limit."""
-    from kafka.protocol.admin import AlterClientQuotasRequest as Request
-
-    entry = Request.EntryData
-    names = [entry.EntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
-    changes = [
-        entry.OpData(key=key, value=value or 0.0, remove=value is None) for key, value in limits.items()
-    ]
+    names = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
+    changes = [{"key": key, "value": value or 0.0, "remove": value is None} for key, value in limits.items()]
     for result in admin.send(
-        Request(entries=[entry(entity=names, ops=changes)], validate_only=False)
+        ApiKey.ALTER_CLIENT_QUOTAS, {"entries": [{"entity": names, "ops": changes}]}
     ).entries:
         check(result)

@@ -2,23 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
-from strandline_cli.client.admin.python_client import PythonAdmin, check, error_of
-from strandline_cli.client.admin.python_internals import KioRequest
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check, error_of
 from strandline_cli.client.positions import Partition
-
-# Version 0 of ShareGroupDescribe belongs to the early access of Kafka 4.0.
-_VERSIONS: Final = {
-    ApiKey.SHARE_GROUP_DESCRIBE: range(1, 2),
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
-    ApiKey.ALTER_SHARE_GROUP_OFFSETS: range(1),
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: range(1),
-}
 
 
 class ShareOffset(NamedTuple):
@@ -31,14 +21,16 @@ class ShareOffset(NamedTuple):
     lag: int | None
 
 
-def is_supported(admin: PythonAdmin) -> bool:
+def is_supported(admin: ProtocolAdmin) -> bool:
     """Return whether the brokers implement share groups. The cluster may still have them disabled."""
-    return admin.max_version(ApiKey.SHARE_GROUP_DESCRIBE) >= _VERSIONS[ApiKey.SHARE_GROUP_DESCRIBE].start
+    return admin.supports(ApiKey.SHARE_GROUP_DESCRIBE)
 
 
-def describe_group(admin: PythonAdmin, name: str) -> Group | None:
+def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
     """Return a share group, or None if there is no share group of this name."""
-    coordinator, found = _send(admin, name, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [name]}, _only_group)
+    coordinator, found = admin.send_to_coordinator(
+        name, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [name]}, _only_group
+    )
     # UNSUPPORTED_VERSION means that the cluster has share groups disabled.
     if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
         return None
@@ -60,10 +52,10 @@ def describe_group(admin: PythonAdmin, name: str) -> Group | None:
     return Group(name, SHARE, found.group_state.lower(), coordinator, found.assignor_name, members)
 
 
-def start_offsets(admin: PythonAdmin, name: str) -> dict[Partition, ShareOffset]:
+def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffset]:
     """Return a group's progress in each of its partitions that the user may describe."""
     body = {"groups": [{"group_id": name, "topics": None}]}
-    _, found = _send(admin, name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
+    _, found = admin.send_to_coordinator(name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
     check(found)
     # A partition has an error while its leader or its share coordinator is unavailable.
     return {
@@ -75,13 +67,15 @@ def start_offsets(admin: PythonAdmin, name: str) -> dict[Partition, ShareOffset]
     }
 
 
-def alter_offsets(admin: PythonAdmin, name: str, offsets: Offsets) -> None:
+def alter_offsets(admin: ProtocolAdmin, name: str, offsets: Offsets) -> None:
     """Set a group's start offsets and discard its delivery state in these partitions. This may create the group."""
     by_topic: dict[str, list[dict[str, int]]] = {}
     for (topic, number), offset in offsets.items():
         by_topic.setdefault(topic, []).append({"partition_index": number, "start_offset": offset})
     topics = [{"topic_name": topic, "partitions": rows} for topic, rows in by_topic.items()]
-    _, response = _send(admin, name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": name, "topics": topics})
+    _, response = admin.send_to_coordinator(
+        name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": name, "topics": topics}
+    )
     check(response)
     for result in response.responses:
         for row in result.partitions:
@@ -91,22 +85,12 @@ def alter_offsets(admin: PythonAdmin, name: str, offsets: Offsets) -> None:
                 )
 
 
-def delete_offsets(admin: PythonAdmin, name: str, topic: str) -> None:
+def delete_offsets(admin: ProtocolAdmin, name: str, topic: str) -> None:
     """Delete a group's start offsets and delivery state in a topic."""
     body = {"group_id": name, "topics": [{"topic_name": topic}]}
-    _, response = _send(admin, name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body)
+    _, response = admin.send_to_coordinator(name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body)
     for result in (response, *response.responses):
         check(result)
-
-
-def _send(
-    admin: PythonAdmin,
-    name: str,
-    key: ApiKey,
-    body: Mapping[str, Any],
-    select: Callable[[Any], Any] = lambda response: response,
-) -> tuple[int, Any]:
-    return admin.send_to_coordinator(name, lambda: KioRequest(key, _VERSIONS[key], body), select)
 
 
 def _only_group(response: Any) -> Any:

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_cli.client.admin.python_client import PythonAdmin
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import (
     TIMEOUT_S,
     Target,
@@ -31,10 +32,9 @@ if TYPE_CHECKING:
 
 MAX_COUNTED_OFFSETS: Final = 2_000
 """Records are counted by reading them only in ranges up to this length."""
-# The special timestamps of ListOffsets for tiered storage (KIP-405, KIP-1005), and the version that has both.
+# The special timestamps of ListOffsets for tiered storage (KIP-405, KIP-1005).
 _EARLIEST_LOCAL: Final = -4
 _LATEST_TIERED: Final = -5
-_TIERED_VERSION: Final = 9
 _METADATA_WAIT_S: Final = 5.0
 _METADATA_POLL_S: Final = 0.05
 
@@ -172,15 +172,13 @@ def count_ranges(
 
 
 def tier_offsets(
-    admin: PythonAdmin, leaders: Mapping[Partition, int]
+    admin: ProtocolAdmin, leaders: Mapping[Partition, int]
 ) -> dict[Partition, tuple[int | None, int | None]]:
     """Return each partition's first offset on its leader's volume, and the offset after its last one in the bucket.
 
     The result is empty for brokers before Kafka 3.9, which cannot report them.
     """
-    from kafka.protocol.consumer import ListOffsetsRequest
-
-    if admin.max_version(ListOffsetsRequest.API_KEY) < _TIERED_VERSION:
+    if not admin.supports(ApiKey.LIST_OFFSETS):
         return {}
     local, tiered = (_special_offsets(admin, leaders, at) for at in (_EARLIEST_LOCAL, _LATEST_TIERED))
     return {
@@ -189,18 +187,15 @@ def tier_offsets(
     }
 
 
-def _special_offsets(admin: PythonAdmin, leaders: Mapping[Partition, int], at: int) -> dict[Partition, int]:
-    from kafka.protocol.consumer import ListOffsetsRequest as Request
-
+def _special_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int], at: int) -> dict[Partition, int]:
     by_leader: dict[int, dict[str, list[object]]] = {}
     for (topic, number), leader in leaders.items():
-        part = Request.ListOffsetsTopic.ListOffsetsPartition(partition_index=number, timestamp=at)
+        part = {"partition_index": number, "timestamp": at}
         by_leader.setdefault(leader, {}).setdefault(topic, []).append(part)
     found = {}
     for leader, wanted in by_leader.items():
-        topics = [Request.ListOffsetsTopic(name=name, partitions=parts) for name, parts in wanted.items()]
-        request = Request(replica_id=-1, topics=topics, timeout_ms=int(TIMEOUT_S * 1000))
-        for result in admin.send(request, leader).topics:
+        topics = [{"name": name, "partitions": parts} for name, parts in wanted.items()]
+        for result in admin.send(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, leader).topics:
             for response in result.partitions:
                 if not response.error_code and response.offset >= 0:
                     found[result.name, response.partition_index] = response.offset

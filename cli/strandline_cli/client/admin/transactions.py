@@ -5,11 +5,20 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_cli.client.admin.python_client import BrokerError, PythonAdmin, error_of
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.protocol_admin import (
+    RETRIABLE,
+    BrokerError,
+    KeyType,
+    ProtocolAdmin,
+    check,
+    error_of,
+)
 from strandline_cli.client.connection import TIMEOUT_S, Target, explain, failed
 from strandline_cli.client.positions import Partition
 
@@ -48,18 +57,28 @@ class OpenWrite:
     transactional_id: str | None = None
 
 
-def list_ids(admin: PythonAdmin, producer_ids: Collection[int] = ()) -> list[str]:
+def list_ids(admin: ProtocolAdmin, producer_ids: Collection[int] = ()) -> list[str]:
     """Return the transactional ids that the user may describe: all, or those of these producers."""
-    listed = admin.call(lambda client: client.list_transactions(producer_id_filters=producer_ids))
-    return sorted({listing.transactional_id for listings in listed.values() for listing in listings})
+
+    def attempt() -> list[str]:
+        ids: set[str] = set()
+        for broker_id in admin.broker_ids():
+            response = admin.send_once(
+                ApiKey.LIST_TRANSACTIONS, {"producer_id_filters": list(producer_ids)}, broker_id
+            )
+            check(response)
+            ids.update(row.transactional_id for row in response.transaction_states)
+        return sorted(ids)
+
+    return admin.retrying(attempt)
 
 
-def describe_transactions(admin: PythonAdmin, ids: Collection[str]) -> list[Transaction]:
+def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Transaction]:
     """Return the state of these transactional ids. Raises ClickException if one does not exist."""
     try:
-        found = admin.call(lambda client: client.describe_transactions(ids))
+        described = _describe(admin, ids)
     except BrokerError as error:
-        if error.name != "TRANSACTIONAL_ID_NOT_FOUND":
+        if error.code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
             raise
         from strandline_cluster.validation.schema import did_you_mean
 
@@ -71,19 +90,41 @@ def describe_transactions(admin: PythonAdmin, ids: Collection[str]) -> list[Tran
     return [
         Transaction(
             name,
-            transaction.state.value,
-            transaction.producer_id,
-            transaction.producer_epoch,
-            transaction.coordinator_id,
-            transaction.transaction_timeout_ms,
-            transaction.transaction_start_time_ms if transaction.state.value in OPEN_STATES else None,
-            sorted((part.topic, part.partition) for part in transaction.topic_partitions),
+            row.transaction_state,
+            row.producer_id,
+            row.producer_epoch,
+            coordinator,
+            round(row.transaction_timeout.total_seconds() * 1000),
+            _start_ms(row) if row.transaction_state in OPEN_STATES else None,
+            sorted((topic.topic, number) for topic in row.topics for number in topic.partitions),
         )
-        for name, transaction in sorted(found.items())
+        for name, (coordinator, row) in sorted(described.items())
     ]
 
 
-def open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> list[OpenWrite]:
+def _describe(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str, tuple[int, Any]]:
+    """Return the coordinator's id and the row of DescribeTransactions for each transactional id."""
+
+    def attempt() -> dict[str, tuple[int, Any]]:
+        described = {}
+        for coordinator, names in admin.by_coordinator(ids, KeyType.TRANSACTION).items():
+            response = admin.send_once(
+                ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": names}, coordinator
+            )
+            for row in response.transaction_states:
+                check(row)
+                described[row.transactional_id] = coordinator, row
+        return described
+
+    return admin.retrying(attempt)
+
+
+def _start_ms(row: Any) -> int | None:
+    started = row.transaction_start_time
+    return None if started is None else round(started.timestamp() * 1000)
+
+
+def open_writes(admin: ProtocolAdmin, partitions: Collection[Partition]) -> list[OpenWrite]:
     """Return the open transactions of these partitions, each with the transactional id that will complete it."""
     before = _open_writes(admin, partitions)
     if not before:
@@ -103,24 +144,28 @@ def open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> list[O
     ]
 
 
-def _open_writes(admin: PythonAdmin, partitions: Collection[Partition]) -> set[OpenWrite]:
-    from kafka import TopicPartition
+def _open_writes(admin: ProtocolAdmin, partitions: Collection[Partition]) -> set[OpenWrite]:
+    def attempt() -> set[OpenWrite]:
+        writes: set[OpenWrite] = set()
+        for leader, led in admin.by_leader(partitions).items():
+            topics = [{"name": name, "partition_indexes": numbers} for name, numbers in led.items()]
+            for topic in admin.send_once(ApiKey.DESCRIBE_PRODUCERS, {"topics": topics}, leader).topics:
+                for row in topic.partitions:
+                    check(row, f"{topic.name}-{row.partition_index}")
+                    writes.update(
+                        OpenWrite(
+                            (topic.name, row.partition_index),
+                            producer.current_txn_start_offset,
+                            producer.producer_id,
+                            producer.producer_epoch,
+                            producer.coordinator_epoch,
+                        )
+                        for producer in row.active_producers
+                        if producer.current_txn_start_offset >= 0
+                    )
+        return writes
 
-    found = admin.call(
-        lambda client: client.describe_producers([TopicPartition(*partition) for partition in partitions])
-    )
-    return {
-        OpenWrite(
-            (partition.topic, partition.partition),
-            producer.current_transaction_start_offset,
-            producer.producer_id,
-            producer.producer_epoch,
-            producer.coordinator_epoch,
-        )
-        for partition, state in found.items()
-        for producer in state.active_producers
-        if producer.current_transaction_start_offset >= 0
-    }
+    return admin.retrying(attempt)
 
 
 def has_offline_coordinator(admin: AdminClient) -> bool:
@@ -129,29 +174,24 @@ def has_offline_coordinator(admin: AdminClient) -> bool:
     return topic is not None and any(partition.leader < 0 for partition in topic.partitions.values())
 
 
-def begin_abort(admin: PythonAdmin, transaction: Transaction) -> bool:
+def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
     """Make the coordinator abort a transaction. Return False if the transaction may have been committed instead.
 
     The first InitProducerId aborts an open transaction, and the next one erases the outcome. A producer sends both, so
     this function sends only the first, and then reads the outcome. Raises ClickException.
     """
-    from kafka import errors
-    from kafka.protocol.producer.transaction import InitProducerIdRequest
-
     name, deadline = transaction.transactional_id, time.monotonic() + TIMEOUT_S
-    error_code = 0
+    error_code = ErrorCode.NONE
     while True:
-        current = admin.call(lambda client: client.describe_transactions([name]))[name]
-        if current.transaction_start_time_ms != transaction.start_ms:
+        coordinator, current = _describe(admin, [name])[name]
+        if _start_ms(current) != transaction.start_ms:
             return False
-        if current.state.value != "Ongoing":
-            return current.state.value in _ABORTED_STATES
-        if error_code and (not errors.for_code(error_code).retriable or time.monotonic() >= deadline):
+        if current.transaction_state != "Ongoing":
+            return current.transaction_state in _ABORTED_STATES
+        if error_code and (error_code not in RETRIABLE or time.monotonic() >= deadline):
             raise error_of(error_code, None, name)
-        request = InitProducerIdRequest(
-            transactional_id=name, transaction_timeout_ms=transaction.timeout_ms, max_version=2
-        )
-        error_code = admin.send(request, current.coordinator_id).error_code
+        body = {"transactional_id": name, "transaction_timeout": transaction.timeout_ms}
+        error_code = admin.send(ApiKey.INIT_PRODUCER_ID, body, coordinator).error_code
         time.sleep(_RETRY_S)
 
 
@@ -166,15 +206,20 @@ def fence(target: Target, transaction: Transaction) -> None:
         raise failed(explain(error.args[0]), error.args[0]) from None
 
 
-def abort_write(admin: PythonAdmin, write: OpenWrite) -> None:
+def abort_write(admin: ProtocolAdmin, write: OpenWrite) -> None:
     """Write an abort marker to one partition, without the coordinator."""
-    from kafka import TopicPartition
-    from kafka.admin import AbortTransactionSpec
+    topic, number = write.partition
+    marker = {
+        "producer_id": write.producer_id,
+        "producer_epoch": write.producer_epoch,
+        "transaction_result": False,
+        "topics": [{"name": topic, "partition_indexes": [number]}],
+        "coordinator_epoch": max(write.coordinator_epoch, 0),
+    }
 
-    spec = AbortTransactionSpec(
-        TopicPartition(*write.partition),
-        write.producer_id,
-        write.producer_epoch,
-        max(write.coordinator_epoch, 0),
-    )
-    admin.call(lambda client: client.abort_transaction(spec))
+    def attempt() -> None:
+        (leader,) = admin.by_leader([write.partition])
+        response = admin.send_once(ApiKey.WRITE_TXN_MARKERS, {"markers": [marker]}, leader)
+        check(response.markers[0].topics[0].partitions[0], f"{topic}-{number}")
+
+    admin.retrying(attempt)

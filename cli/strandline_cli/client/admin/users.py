@@ -1,24 +1,27 @@
 """Queries and changes SCRAM credentials (KIP-554). The client salts a password, so brokers never receive it.
 
-These calls use kafka-python, because confluent-kafka 2.16 crashes if DescribeUserScramCredentials is denied.
+These calls avoid librdkafka, because confluent-kafka 2.16 crashes if DescribeUserScramCredentials is denied.
 """
 
 from __future__ import annotations
 
+import hashlib
+import secrets
 from collections.abc import Collection
-from typing import Final
+from typing import Any, Final
 
-from strandline_cli.client.admin.python_client import PythonAdmin, check
+from strandline_broker.errors import ErrorCode
+from strandline_broker.security.users import ScramMechanism
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 
 _MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
-_RESOURCE_NOT_FOUND: Final = 91
+_SALT_BYTES: Final = 32
 
 
-def list_users(admin: PythonAdmin) -> dict[str, list[str]]:
+def list_users(admin: ProtocolAdmin) -> dict[str, list[str]]:
     """Return each user's mechanisms. This needs the permission Describe on the cluster."""
-    from kafka.protocol.admin import DescribeUserScramCredentialsRequest
-
-    response = admin.send(DescribeUserScramCredentialsRequest(users=None))
+    response = admin.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
     check(response)
     return {
         user.user: [
@@ -30,23 +33,36 @@ def list_users(admin: PythonAdmin) -> dict[str, list[str]]:
     }
 
 
-def set_password(admin: PythonAdmin, name: str, password: str, mechanism: str, iterations: int) -> None:
+def set_password(admin: ProtocolAdmin, name: str, password: str, mechanism: str, iterations: int) -> None:
     """Create or replace one credential. Kafka accepts only one change per user in a request."""
-    from kafka.admin import UserScramCredentialUpsertion
-    from kafka.protocol.admin import AlterUserScramCredentialsRequest
+    salt = secrets.token_bytes(_SALT_BYTES)
+    salted = hashlib.pbkdf2_hmac(ScramMechanism(mechanism).hash_name, password.encode(), salt, iterations)
+    credential = {
+        "name": name,
+        "mechanism": _MECHANISMS[mechanism],
+        "iterations": iterations,
+        "salt": salt,
+        "salted_password": salted,
+    }
+    check(_alter(admin, {"upsertions": [credential]}))
 
-    new = UserScramCredentialUpsertion(name, mechanism, password, iterations)
-    change = (name, _MECHANISMS[mechanism], iterations, new.salt, new.salted_password)
-    for result in admin.send(AlterUserScramCredentialsRequest(deletions=[], upsertions=[change])).results:
-        check(result)
 
-
-def delete_credentials(admin: PythonAdmin, name: str, mechanisms: Collection[str]) -> None:
+def delete_credentials(admin: ProtocolAdmin, name: str, mechanisms: Collection[str]) -> None:
     """Delete a user's credentials for these mechanisms, if they exist."""
-    from kafka.protocol.admin import AlterUserScramCredentialsRequest
-
     for mechanism in mechanisms:
-        request = AlterUserScramCredentialsRequest(deletions=[(name, _MECHANISMS[mechanism])], upsertions=[])
-        for result in admin.send(request).results:
-            if result.error_code != _RESOURCE_NOT_FOUND:
-                check(result)
+        result = _alter(admin, {"deletions": [{"name": name, "mechanism": _MECHANISMS[mechanism]}]})
+        if result.error_code != ErrorCode.RESOURCE_NOT_FOUND:
+            check(result)
+
+
+def _alter(admin: ProtocolAdmin, body: dict[str, Any]) -> Any:
+    """Send one change, and return its result."""
+
+    def attempt() -> Any:
+        (result,) = admin.send_once(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, body).results
+        # In a Kafka cluster with ZooKeeper, only the controller accepts the request. Each retry uses another broker.
+        if result.error_code == ErrorCode.NOT_CONTROLLER:
+            check(result)
+        return result
+
+    return admin.retrying(attempt)

@@ -6,7 +6,6 @@ import json
 import re
 from pathlib import Path
 
-import click
 import confluent_kafka
 import pytest
 from cryptography import x509
@@ -14,6 +13,7 @@ from cryptography.hazmat.primitives import serialization
 
 from strandline_cli.client import settings as client_settings
 from strandline_cli.client.java_formats import parse_jaas, parse_properties
+from strandline_cli.errors import CommandError
 from strandline_operator.controller import user_passwords
 
 DATA = Path(__file__).parent / "data" / "java"
@@ -78,7 +78,7 @@ def test_settings_of_other_programs_are_skipped(load, capsys: pytest.CaptureFixt
     assert config.pop("partition.assignment.strategy") == "range"
     assert config.keys() == {"security.protocol", "sasl.mechanism", "sasl.username", "sasl.password"}
     assert re.findall(r"warning: (\S+)", capsys.readouterr().err) == ["max.poll.interval.ms"]
-    with pytest.raises(click.ClickException, match="No such configuration property"):
+    with pytest.raises(CommandError, match="No such configuration property"):
         accepted(load(others, "key.serializer=typed"))
 
 
@@ -111,7 +111,7 @@ def test_settings_of_other_programs_are_skipped(load, capsys: pytest.CaptureFixt
     ],
 )
 def test_a_security_setting_that_cannot_be_applied_is_an_error(load, line: str, message: str) -> None:
-    with pytest.raises(click.ClickException, match=message) as error:
+    with pytest.raises(CommandError, match=message) as error:
         accepted(load(SECURED + line))
     assert "hunter2" not in error.value.message
 
@@ -133,7 +133,7 @@ def test_stores_that_java_wrote_are_converted(load, suffix: str, key_password: s
 
 def test_a_truncated_store_is_reported(load, tmp_path: Path) -> None:
     (tmp_path / "short.jks").write_bytes((DATA / "truststore.jks").read_bytes()[:45])
-    with pytest.raises(click.ClickException, match="truncated"):
+    with pytest.raises(CommandError, match="truncated"):
         load(f"security.protocol=SSL\nssl.truststore.location={tmp_path}/short.jks")
 
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import ssl
 
-import click
 import pytest
 from tests.harness.commands import invoke
 
 from strandline_cli.client.admin.acls import Acl
-from strandline_cli.client.admin.python_settings import translate
+from strandline_cli.client.protocol import security
 from strandline_cli.commands import acls, quotas
 from strandline_cli.commands.inspect import with_current_readiness
+from strandline_cli.errors import CommandError
 
 
 @pytest.mark.parametrize(
@@ -73,17 +73,17 @@ def test_only_listing_includes_wildcards():
 
 
 def test_tls_restrictions_are_applied_or_rejected():
-    context = translate({"security.protocol": "ssl", "ssl.cipher.suites": "PSK"})["ssl_context"]
+    context = security.load({"security.protocol": "ssl", "ssl.cipher.suites": "PSK"}).tls
     assert (context.check_hostname, context.minimum_version) == (True, ssl.TLSVersion.TLSv1_3)
-    with pytest.raises(click.ClickException, match=r"ssl\.curves\.list"):
-        translate({"security.protocol": "SSL", "ssl.curves.list": "P-384"})
+    with pytest.raises(CommandError, match=r"ssl\.curves\.list"):
+        security.load({"security.protocol": "SSL", "ssl.curves.list": "P-384"})
 
 
 def test_a_token_is_read_from_its_file(tmp_path):
     (tmp_path / "token").write_text("abc\r\n")
     settings = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanisms": "oauthbearer"}
-    config = translate({**settings, "sasl.oauthbearer.token.endpoint.url": (tmp_path / "token").as_uri()})
-    assert config["sasl_oauth_token_provider"].token() == "abc"
+    config = security.load({**settings, "sasl.oauthbearer.token.endpoint.url": (tmp_path / "token").as_uri()})
+    assert config.login.token == "abc"
 
 
 def test_nothing_is_ready_in_a_stopped_cluster(tmp_path):

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 from tests.harness.commands import invoke
 
-from strandline_cli.client.admin import groups, python_client, topics
+from strandline_cli.client.admin import groups, protocol_admin, topics
 from strandline_cli.client.admin.acls import Acl
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.connection import Target, explain
@@ -356,7 +356,7 @@ def test_a_denial_does_not_name_the_request() -> None:
 )
 def test_an_empty_name_is_a_usage_error(command: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Target, "admin", lambda _: pytest.fail("the command tried to connect"))
-    monkeypatch.setattr(python_client, "connect", lambda _: pytest.fail("the command tried to connect"))
+    monkeypatch.setattr(protocol_admin, "connect", lambda _: pytest.fail("the command tried to connect"))
     result = CliRunner().invoke(main, shlex.split(command))
     assert result.exit_code == 2
     assert f"the name of a {kind} must not be empty" in result.output

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from tests.harness.commands import invoke
 
-from strandline_cli.client.admin import python_client
+from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.connection import Target
 from strandline_cli.commands import transactions
@@ -21,7 +21,7 @@ def run(monkeypatch):
 
     metadata = SimpleNamespace(topics={"orders": topic(0, -1), "rates": topic(0)})
     monkeypatch.setattr(Target, "admin", lambda _: SimpleNamespace(list_topics=lambda **_: metadata))
-    monkeypatch.setattr(python_client, "connect", nullcontext)
+    monkeypatch.setattr(protocol_admin, "connect", nullcontext)
     monkeypatch.setattr(transactions, "find_topic", lambda *_: None)
     monkeypatch.setattr(transactions, "list_offsets", lambda _, keys, *__, **___: dict.fromkeys(keys, 0))
 

@@ -4,12 +4,12 @@ import asyncio
 import contextlib
 from dataclasses import replace
 
-import click
 import orjson
 import pytest
 from tests.harness import virtual_run
 from tests.harness.mirror_reports import FULL_STATUS, NOW_MS
 
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
 from strandline_cli.mirror.report import render
@@ -97,7 +97,7 @@ def test_a_large_mirror_fits_and_its_problems_stay_visible():
 
 
 def test_a_changed_secret_is_read_again(tmp_path):
-    with pytest.raises(click.ClickException, match=r"Secret of spec\.source"):
+    with pytest.raises(CommandError, match=r"Secret of spec\.source"):
         mounted_endpoint(tmp_path, "source")
     (tmp_path / "source").mkdir()
     for server in ("old:1", "new:1"):
@@ -194,14 +194,14 @@ def test_promote_waits_for_the_copier_and_a_stalled_topic_needs_force():
                 generation = await resource.request_promotion(store, mirror, [selector])
                 return await resource.wait_for_promotion(store, "move", generation, [selector], print)
 
-            with pytest.raises(click.ClickException, match="no topic billing"):
+            with pytest.raises(CommandError, match="no topic billing"):
                 resource.selectors_for(mirror, ["billing"], force=False)
             for omitted, is_prefix in ((0, True), (1, False)):
                 mirror["status"]["copier"]["omittedTopics"] = omitted
                 selectors = resource.selectors_for(mirror, ["shop.", "shop.orders", "shop.o"], force=False)
                 assert [selector.is_prefix for selector in selectors] == [True, False, is_prefix]
             copiers[0].state = TopicState.STALLED
-            with pytest.raises(click.ClickException, match="has stalled"):
+            with pytest.raises(CommandError, match="has stalled"):
                 await promote(Selector("shop.", is_prefix=True))
             promoted = await promote(Selector("shop.orders", force=True))
             assert promoted["spec"]["promote"] == [

@@ -1,14 +1,14 @@
 """The copier's pure decisions, its checkpoints and its spec."""
 
-import click
 import pytest
 
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
 from strandline_cli.mirror import checkpoint, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.endpoint import Endpoint
 from strandline_cli.mirror.rules import Comparison, Evidence, Setting
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.status import Problem, Reason
@@ -181,5 +181,5 @@ def test_logins_that_need_java_are_rejected_by_name(tmp_path, module, name):
     file.write_text(
         f"bootstrap.servers=kafka:9092\nsecurity.protocol=SASL_SSL\nsasl.jaas.config={module} required;\n"
     )
-    with pytest.raises(click.ClickException, match=f"{name} is not supported"):
+    with pytest.raises(CommandError, match=f"{name} is not supported"):
         Endpoint.from_file(file)

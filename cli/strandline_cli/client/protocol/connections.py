@@ -1,7 +1,6 @@
 """Authenticated connections to the brokers of one cluster, on the broker's network seam.
 
-librdkafka cannot return raw batches, and kafka-python can neither run on virtual time nor keep up with a backfill. The
-copier therefore uses the stream, TLS and SCRAM code of replication. This module maps all their exceptions.
+This module maps all exceptions of the stream, TLS and SCRAM code to RequestError.
 """
 
 from __future__ import annotations
@@ -14,9 +13,8 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, Final
-
-import click
+from datetime import timedelta
+from typing import Final
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.net.peers import PeerError, SocketPeerConnection
@@ -27,11 +25,12 @@ from strandline_broker.security.scram import ScramClient, ScramRejected, derive_
 from strandline_broker.security.users import ScramMechanism
 from strandline_broker.wire import cold, sasl
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.admin import python_settings
-from strandline_cli.mirror.endpoint import Address, Endpoint
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.client.protocol import security
+from strandline_cli.client.protocol.endpoint import Address, Endpoint
+from strandline_cli.client.protocol.errors import RequestError, check
+from strandline_cli.client.protocol.security import PasswordLogin, Security, TokenLogin
+from strandline_cli.errors import CommandError
 
-CLIENT_ID: Final = "strandline-mirror"
 _CONNECT_TIMEOUT_S: Final = 5.0
 _LOGIN_TIMEOUT_S: Final = 20.0
 """Covers TLS and SASL, which are slow on a broker that has just started."""
@@ -61,8 +60,8 @@ class Connection:
 @dataclass(frozen=True)
 class _Credentials:
     bootstrap: list[Address]
-    options: dict[str, Any]
-    """The result of `python_settings.translate`."""
+    client_id: str
+    security: Security
     loaded_at: float
 
 
@@ -70,8 +69,15 @@ class Connections:
     """A pool of connections. All methods raise RequestError."""
 
     def __init__(
-        self, side: Side, endpoint: Callable[[], Endpoint], network: Network, clock: Clock, rng: random.Random
+        self,
+        side: str,
+        endpoint: Callable[[], Endpoint],
+        network: Network,
+        clock: Clock,
+        rng: random.Random,
+        default_client_id: str = "strandline",
     ) -> None:
+        self._default_client_id = default_client_id
         self._side = side
         self._endpoint = endpoint
         self._network = network
@@ -103,7 +109,7 @@ class Connections:
             if connection is None:
                 credentials = await self._load()
                 async with asyncio.timeout(_LOGIN_TIMEOUT_S):
-                    connection = await self._connect(address, credentials.options)
+                    connection = await self._connect(address, credentials)
             async with asyncio.timeout(timeout_s):
                 yield connection
         except (OSError, PeerError, DecodeError, ScramRejected, UnicodeError) as error:
@@ -158,27 +164,28 @@ class Connections:
             return self._credentials
         try:
             endpoint = self._endpoint()
-            if any(name.startswith("sasl.oauthbearer.") for name in endpoint.settings):
-                options = await asyncio.to_thread(python_settings.translate, endpoint.settings)
+            if security.uses_token(endpoint.settings):
+                layers = await asyncio.to_thread(security.load, endpoint.settings)
             else:
-                options = python_settings.translate(endpoint.settings)
-            self._credentials = _Credentials(endpoint.addresses(), options, now)
-        except click.ClickException as error:
+                layers = security.load(endpoint.settings)
+            client_id = endpoint.settings.get("client.id", self._default_client_id)
+            self._credentials = _Credentials(endpoint.addresses(), client_id, layers, now)
+        except CommandError as error:
             raise RequestError(self._side, error.message) from None
-        self.user = options.get("sasl_plain_username")
+        self.user = layers.login.user if isinstance(layers.login, PasswordLogin) else None
         return self._credentials
 
-    async def _connect(self, address: Address, options: dict[str, Any]) -> Connection:
+    async def _connect(self, address: Address, credentials: _Credentials) -> Connection:
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             stream = await self._network.connect(*address)
         peer = None
         try:
-            if "ssl_context" in options:
-                stream = await self._encrypt(stream, address[0], options["ssl_context"])
+            if credentials.security.tls is not None:
+                stream = await self._encrypt(stream, address[0], credentials.security.tls)
             peer = SocketPeerConnection(
                 stream,
                 f"{address[0]}:{address[1]}",
-                client_id=CLIENT_ID,
+                client_id=credentials.client_id,
                 request_timeout_s=_MAX_REQUEST_S,
                 max_response_bytes=_MAX_RESPONSE_BYTES,
                 buffer_bytes=_MAX_RESPONSE_BYTES,
@@ -189,9 +196,9 @@ class Connections:
             connection = Connection(
                 peer, {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
             )
-            if "sasl_mechanism" in options:
+            if credentials.security.login is not None:
                 started = self._clock.monotonic()
-                if lifetime_ms := await self._authenticate(peer, options):
+                if lifetime_ms := await self._authenticate(connection, credentials.security.login):
                     connection.expires_at = started + _SESSION_SHARE * lifetime_ms / 1000
         except BaseException as error:
             (peer or stream).close()
@@ -205,58 +212,61 @@ class Connections:
     async def _encrypt(self, raw: Stream, host: str, context: ssl.SSLContext) -> Stream:
         loop = asyncio.get_running_loop()
         self._scratch = self._scratch or TlsScratch()
-        stream = TlsStream(raw, context, self._scratch, loop, server_hostname=host)
+        # A fully qualified name may end with a dot, which certificates omit.
+        stream = TlsStream(raw, context, self._scratch, loop, server_hostname=host.rstrip("."))
         done: asyncio.Future[OSError | None] = loop.create_future()
         stream.handshake(lambda error: None if done.done() else done.set_result(error))
         if (error := await done) is not None:
             raise error
         return stream
 
-    async def _authenticate(self, peer: SocketPeerConnection, options: dict[str, Any]) -> int:
+    async def _authenticate(self, connection: Connection, login: PasswordLogin | TokenLogin) -> int:
         """Log in, and return the session's lifetime in milliseconds, or 0 if it has no limit."""
-        mechanism = options["sasl_mechanism"]
+        mechanism = login.mechanism
         body = sasl.encode_sasl_handshake_request(mechanism)
         code, offered = sasl.decode_sasl_handshake_response(
-            await peer.request(ApiKey.SASL_HANDSHAKE, sasl.HANDSHAKE_VERSION, body)
+            await connection.peer.request(ApiKey.SASL_HANDSHAKE, sasl.HANDSHAKE_VERSION, body)
         )
         if code:
             message = (
                 f"sasl.mechanism is {mechanism}, but the listener offers {', '.join(offered) or 'no SASL'}"
             )
             raise RequestError(self._side, message, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
-        if mechanism == "OAUTHBEARER":
-            provider = options["sasl_oauth_token_provider"]
-            fields = {"auth": f"Bearer {provider.token()}", **provider.extensions()}
+        if isinstance(login, TokenLogin):
+            fields = {"auth": f"Bearer {login.token}", **login.extensions}
             text = "".join(f"{name}={value}\x01" for name, value in fields.items())
-            response = await self._exchange(peer, f"n,,\x01{text}\x01".encode())
+            response = await self._exchange(connection, f"n,,\x01{text}\x01".encode())
             if response.token:
                 # The server describes a failure in a challenge, and fails the login after this reply (RFC 7628).
-                response = await self._exchange(peer, b"\x01")
+                response = await self._exchange(connection, b"\x01")
             return response.session_lifetime_ms
-        user, password = options["sasl_plain_username"], options["sasl_plain_password"]
+        user, password = login.user, login.password
         if not user or not password or mechanism not in ("PLAIN", *ScramMechanism):
             message = "set sasl.mechanism to PLAIN or SCRAM-SHA-256 or -512, with a user name and a password"
             raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
         if mechanism == "PLAIN":
-            return (await self._exchange(peer, f"\0{user}\0{password}".encode())).session_lifetime_ms
+            return (await self._exchange(connection, f"\0{user}\0{password}".encode())).session_lifetime_ms
         scram = ScramMechanism(mechanism)
-        login = ScramClient(scram, user, self._rng)
-        salt, iterations = login.challenged((await self._exchange(peer, login.first())).token)
-        response = await self._exchange(
-            peer, login.final(derive_client_keys(scram, password, salt, iterations))
+        client = ScramClient(scram, user, self._rng)
+        salt, iterations = client.challenged(
+            (await self._exchange(connection, client.first())).token, any_salt=True
         )
-        login.verify(response.token)
+        response = await self._exchange(
+            connection, client.final(derive_client_keys(scram, password, salt, iterations))
+        )
+        client.verify(response.token)
         return response.session_lifetime_ms
 
-    async def _exchange(self, peer: SocketPeerConnection, token: bytes) -> sasl.AuthenticateResponse:
-        body = sasl.encode_sasl_authenticate_request(token)
-        response = sasl.decode_sasl_authenticate_response(
-            await peer.request(ApiKey.SASL_AUTHENTICATE, sasl.AUTHENTICATE_VERSION, body)
-        )
+    async def _exchange(self, connection: Connection, token: bytes) -> sasl.AuthenticateResponse:
+        api = ApiKey.SASL_AUTHENTICATE
+        version = min(max(connection.versions.get(api, ()), default=0), sasl.AUTHENTICATE_VERSION)
+        body = cold.encode_request_body(api, version, {"auth_bytes": token})
+        response = cold.decode_response_body(api, version, await connection.peer.request(api, version, body))
         if response.error_code:
             message = response.error_message or "authentication failed"
             raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
-        return response
+        lifetime = getattr(response, "session_lifetime", timedelta())
+        return sasl.AuthenticateResponse(0, None, response.auth_bytes, lifetime // timedelta(milliseconds=1))
 
 
 def _explain(address: Address, error: Exception, *, is_connected: bool) -> str:

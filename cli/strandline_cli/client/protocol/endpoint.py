@@ -9,11 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-import click
-
 from strandline_cli.client import settings as client_settings
-from strandline_cli.client.admin import python_settings
-from strandline_cli.client.connection import Target
+from strandline_cli.client.protocol import security
+from strandline_cli.errors import CommandError
 
 Address = tuple[str, int]
 _SERVERS: Final = "bootstrap.servers"
@@ -24,6 +22,7 @@ _UNSUPPORTED_LOGINS: Final = {
     "Kerberos": rb"Krb5LoginModule",
     "AWS IAM": rb"software\.amazon\.msk\.auth\.iam",
 }
+_BARE_IPV6: Final = re.compile(r"([0-9a-fA-F]*:){2,7}[0-9a-fA-F]*")
 _ADDRESS: Final = re.compile(r"(?:\w+://)?(?:\[(?P<ipv6>[^]]+)]|(?P<host>[^:/]+))(?::(?P<port>[0-9]{1,5}))?")
 
 
@@ -36,46 +35,41 @@ class Endpoint:
 
     @classmethod
     def from_file(cls, path: Path) -> Endpoint:
-        """Read the properties file of a Java or librdkafka client. Raises ClickException."""
+        """Read the properties file of a Java or librdkafka client. Raises CommandError."""
         try:
             values = client_settings.load(path).values
-        except click.ClickException:
+        except CommandError:
             _reject_unsupported_login(path)
             raise
         client_settings.reject_misspelling(values, _SERVERS)
         servers = values.pop(_SERVERS, "")
         if not servers:
-            raise click.ClickException(f"{path}: set {_SERVERS}=HOST:PORT")
+            raise CommandError(f"{path}: set {_SERVERS}=HOST:PORT")
         return cls(servers, values)
 
-    @classmethod
-    def from_target(cls, target: Target) -> Endpoint:
-        """Return the cluster that a command's options select. Raises ClickException."""
-        return cls(target.addresses, target.settings)
-
     def validate(self) -> None:
-        """Raise ClickException for settings with which no connection can succeed."""
+        """Raise CommandError for settings with which no connection can succeed."""
         self.addresses()
-        if not any(name.startswith("sasl.oauthbearer.") for name in self.settings):
-            python_settings.translate(self.settings)
+        if not security.uses_token(self.settings):
+            security.load(self.settings)
 
     def addresses(self) -> list[Address]:
-        """Return the bootstrap addresses. Raises ClickException."""
+        """Return the bootstrap addresses. Raises CommandError."""
         found = []
         for server in re.findall(r"[^,\s]+", self.servers) or [""]:
-            match = _ADDRESS.fullmatch(server)
+            match = _ADDRESS.fullmatch(f"[{server}]" if _BARE_IPV6.fullmatch(server) else server)
             if match is None or int(match["port"] or 0) > _MAX_PORT:
-                raise click.ClickException(f"{_SERVERS}: {server!r} is not HOST:PORT")
+                raise CommandError(f"{_SERVERS}: {server!r} is not HOST:PORT")
             found.append((match["ipv6"] or match["host"], int(match["port"] or _DEFAULT_PORT)))
         return found
 
 
 def _reject_unsupported_login(path: Path) -> None:
-    """Raise ClickException if a file that cannot be loaded names a login that needs Java."""
+    """Raise CommandError if a file that cannot be loaded names a login that needs Java."""
     with contextlib.suppress(OSError), path.open("rb") as file:
         data = file.read(_MAX_FILE_BYTES)
         for name, pattern in _UNSUPPORTED_LOGINS.items():
             if re.search(rb"(?m)^[^#!\n]*" + pattern, data):
-                raise click.ClickException(
+                raise CommandError(
                     f"{path}: {name} is not supported; give the copier a SCRAM, PLAIN, OAuth or certificate login"
                 )

@@ -1,4 +1,4 @@
-"""Translates librdkafka's connection settings for kafka-python, so that both clients take the same `--properties`.
+"""Turns librdkafka's security settings into a TLS context and a SASL login, so that both clients take the same file.
 
 A setting that restricts which brokers the client trusts is applied or rejected, never skipped.
 """
@@ -6,6 +6,7 @@ A setting that restricts which brokers the client trusts is applied or rejected,
 from __future__ import annotations
 
 import base64
+import http.client
 import json
 import re
 import secrets
@@ -13,34 +14,60 @@ import ssl
 import tempfile
 import urllib.request
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote_plus, unquote, urlencode, urlsplit
 
-import click
-
-from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.errors import CommandError
 
 _UNSUPPORTED: Final = ("ssl.curves.list", "ssl.sigalgs.list", "ssl.engine.location", "ssl.providers")
 _OAUTH: Final = "sasl.oauthbearer."
+_TOKEN_TIMEOUT_S: Final = 30.0
 _MAX_TOKEN_BYTES: Final = 1 << 20
 
 
-def translate(settings: Mapping[str, str]) -> dict[str, Any]:
-    """Return kafka-python's keyword arguments for these settings. Raises ClickException."""
+@dataclass(frozen=True)
+class PasswordLogin:
+    """A login with PLAIN or SCRAM."""
+
+    mechanism: str
+    user: str
+    password: str = field(repr=False)
+
+
+@dataclass(frozen=True)
+class TokenLogin:
+    """A login with an OAuth token and SASL extensions (KIP-342)."""
+
+    token: str = field(repr=False)
+    extensions: Mapping[str, str]
+    mechanism: str = "OAUTHBEARER"
+
+
+@dataclass(frozen=True)
+class Security:
+    """The layers that `security.protocol` selects. A layer that is not used is None."""
+
+    tls: ssl.SSLContext | None
+    login: PasswordLogin | TokenLogin | None
+
+
+def uses_token(settings: Mapping[str, str]) -> bool:
+    """Return whether `load` reads or requests an OAuth token, which may be slow and may fail temporarily."""
+    return any(name.startswith(_OAUTH) for name in settings)
+
+
+def load(settings: Mapping[str, str]) -> Security:
+    """Read the certificates and the token that these settings name. Raises CommandError."""
     protocol = settings.get("security.protocol", "PLAINTEXT").upper()
-    config: dict[str, Any] = {
-        "client_id": settings.get("client.id", "strandline"),
-        "security_protocol": protocol,
-    }
     try:
-        if protocol.endswith("SSL"):
-            config["ssl_context"] = _tls_context(settings)
-        if protocol.startswith("SASL"):
-            config |= _sasl(settings)
-    except (OSError, ValueError) as error:
-        raise click.ClickException(f"{error}; see --property and --properties") from None
-    return config
+        return Security(
+            _tls_context(settings) if protocol.endswith("SSL") else None,
+            _login(settings) if protocol.startswith("SASL") else None,
+        )
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        raise CommandError(f"{error}; see --property and --properties") from None
 
 
 def _trusting(location: str | None, pem: str | None) -> ssl.SSLContext:
@@ -91,6 +118,8 @@ def _load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, passwor
     from cryptography.hazmat.primitives import serialization
 
     secret = secrets.token_hex(32).encode()
+    if b"ENCRYPTED" in key and not password:
+        raise ValueError("the client's private key is encrypted; set ssl.key.password")
     own = password.encode() if password and b"ENCRYPTED" in key else None
     encrypted = serialization.load_pem_private_key(key, own).private_bytes(
         serialization.Encoding.PEM,
@@ -104,34 +133,14 @@ def _load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, passwor
         context.load_cert_chain(file.name, password=secret)
 
 
-def _sasl(settings: Mapping[str, str]) -> dict[str, Any]:
+def _login(settings: Mapping[str, str]) -> PasswordLogin | TokenLogin:
     mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms", "GSSAPI")).upper()
     if mechanism == "OAUTHBEARER":
-        return {"sasl_mechanism": mechanism, "sasl_oauth_token_provider": _token_provider(settings)}
+        extensions = re.findall(r"([^,=]+)=([^,]*)", settings.get(f"{_OAUTH}extensions", ""))
+        return TokenLogin(_token(settings), dict(extensions))
     if mechanism == "GSSAPI":
         raise ValueError("this command does not support Kerberos; use SCRAM, PLAIN, OAuth or a certificate")
-    return {
-        "sasl_mechanism": mechanism,
-        "sasl_plain_username": settings.get("sasl.username"),
-        "sasl_plain_password": settings.get("sasl.password"),
-    }
-
-
-def _token_provider(settings: Mapping[str, str]) -> object:
-    from kafka.net.sasl.oauth import AbstractTokenProvider
-
-    # A command is short, so one token serves all its connections.
-    token = _token(settings)
-    extensions = dict(re.findall(r"([^,=]+)=([^,]*)", settings.get(f"{_OAUTH}extensions", "")))
-
-    class Provider(AbstractTokenProvider):  # type: ignore[misc]
-        def token(self) -> str:
-            return token
-
-        def extensions(self) -> dict[str, str]:
-            return extensions
-
-    return Provider()
+    return PasswordLogin(mechanism, settings.get("sasl.username", ""), settings.get("sasl.password", ""))
 
 
 def _token(settings: Mapping[str, str]) -> str:
@@ -154,7 +163,7 @@ def _token(settings: Mapping[str, str]) -> str:
         pair = f"{quote_plus(oauth.get('client.id', ''))}:{quote_plus(oauth['client.secret'])}"
         request.add_unredirected_header("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}")
     context = _trusting(settings.get("https.ca.location"), settings.get("https.ca.pem"))
-    with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310
+    with urllib.request.urlopen(request, timeout=_TOKEN_TIMEOUT_S, context=context) as response:  # noqa: S310
         found = json.loads(response.read(_MAX_TOKEN_BYTES))
     if not isinstance(found, dict) or not isinstance(found.get("access_token"), str):
         raise ValueError(f"the response of {_OAUTH}token.endpoint.url has no access_token")

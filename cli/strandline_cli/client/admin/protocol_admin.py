@@ -1,0 +1,286 @@
+"""Blocking admin requests through Strandline's own client, for the calls that librdkafka lacks.
+
+Request bodies and responses have the form that `strandline_broker.wire.cold` describes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import threading
+import time
+import weakref
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from enum import IntEnum
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+
+from strandline_broker.errors import EncodeError, ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client import denials
+from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, Target
+from strandline_cli.client.positions import Partition
+from strandline_cli.client.protocol.errors import RequestError
+
+if TYPE_CHECKING:
+    from strandline_cli.client.protocol.router import Router
+
+T = TypeVar("T")
+_RETRY_S: Final = 0.2
+_BATCHED_COORDINATORS_VERSION: Final = 4
+_KEYS_PER_REQUEST: Final = 1000
+_VERSIONS: Final = {
+    ApiKey.METADATA: range(4, 13),
+    ApiKey.FIND_COORDINATOR: range(1, 5),
+    ApiKey.LIST_OFFSETS: range(9, 10),
+    ApiKey.LIST_GROUPS: range(6),
+    ApiKey.OFFSET_DELETE: range(1),
+    ApiKey.DELETE_ACLS: range(1, 4),
+    ApiKey.DESCRIBE_CLIENT_QUOTAS: range(2),
+    ApiKey.ALTER_CLIENT_QUOTAS: range(2),
+    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: range(1),
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: range(1),
+    ApiKey.LIST_TRANSACTIONS: range(1),
+    ApiKey.DESCRIBE_TRANSACTIONS: range(1),
+    ApiKey.DESCRIBE_PRODUCERS: range(1),
+    ApiKey.INIT_PRODUCER_ID: range(3),
+    ApiKey.WRITE_TXN_MARKERS: range(1, 2),
+    # Version 0 belongs to the early access of Kafka 4.0.
+    ApiKey.SHARE_GROUP_DESCRIBE: range(1, 2),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: range(1),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: range(1),
+}
+_COORDINATOR_MOVING: Final = frozenset(
+    {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
+)
+RETRIABLE: Final = _COORDINATOR_MOVING | {
+    ErrorCode.CONCURRENT_TRANSACTIONS,
+    ErrorCode.KAFKA_STORAGE_ERROR,
+    ErrorCode.LEADER_NOT_AVAILABLE,
+    ErrorCode.NOT_CONTROLLER,
+    ErrorCode.NOT_ENOUGH_REPLICAS,
+    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ErrorCode.NOT_LEADER_OR_FOLLOWER,
+    ErrorCode.REPLICA_NOT_AVAILABLE,
+    ErrorCode.REQUEST_TIMED_OUT,
+    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+}
+
+
+class KeyType(IntEnum):
+    """The kinds of coordinators, numbered as in FindCoordinator."""
+
+    GROUP = 0
+    TRANSACTION = 1
+
+
+class BrokerError(click.ClickException):
+    """A broker rejected a request."""
+
+    def __init__(self, code: ErrorCode, message: str) -> None:
+        step = denials.advice(code.name, message)
+        super().__init__(f"{message.rstrip('.')}; {step}" if step else message.rstrip("."))
+        self.code = code
+
+
+class UnsupportedSettingError(click.ClickException):
+    """The client cannot apply a setting that librdkafka accepts."""
+
+
+class ProtocolAdmin:
+    """A thread-safe client that connects on first use. All methods raise ClickException."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._lock = threading.Lock()
+        # With a factory, the runner does not make its loop the thread's current one.
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._router: Router | None = None
+        self._resources = contextlib.ExitStack()
+        weakref.finalize(self, self._resources.close)
+
+    def close(self) -> None:
+        """Close the connections, if there are any."""
+        self._resources.close()
+
+    def retrying(self, attempt: Callable[[], T]) -> T:
+        """Call a function until it ends without a temporary error, for at most `TIMEOUT_S`."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while True:
+            try:
+                return attempt()
+            except (BrokerError, NoResponseError) as error:
+                is_permanent = isinstance(error, BrokerError) and error.code not in RETRIABLE
+                if is_permanent or time.monotonic() >= deadline:
+                    raise
+            if self._router is not None:
+                self._router.prefer_next_broker()
+            time.sleep(_RETRY_S)
+
+    def send(self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None) -> Any:
+        """Send a request to a broker, or to any broker, until a response arrives. The caller checks its error codes."""
+        return self.retrying(lambda: self.send_once(api, body, broker_id))
+
+    def send_once(
+        self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None, timeout_s: float = TIMEOUT_S
+    ) -> Any:
+        """Like `send`, without retries. The timeout includes the time to connect."""
+
+        async def exchange(router: Router) -> Any:
+            if broker_id is not None:
+                address = router.brokers.get(broker_id)
+                # A broker may have another address after a restart.
+                if address is None or router.connections.failed_recently(address):
+                    await _read_metadata(router, ())
+                if broker_id not in router.brokers:
+                    raise NoResponseError(f"broker {broker_id} is not running")
+            return await router.send(api, body, broker_id, timeout_s)
+
+        return self._run(exchange, timeout_s)
+
+    def send_to_coordinator(
+        self,
+        group: str,
+        api: ApiKey,
+        body: Mapping[str, Any],
+        select: Callable[[Any], Any] = lambda response: response,
+    ) -> tuple[int, Any]:
+        """Send a request to a group's coordinator, and return the coordinator's id and `select(response)`.
+
+        The request is retried while the selected part of the response reports that the coordinator is moving.
+        """
+
+        def attempt() -> tuple[int, Any]:
+            (coordinator,) = self.by_coordinator([group], KeyType.GROUP)
+            part = select(self.send_once(api, body, coordinator))
+            if part.error_code in _COORDINATOR_MOVING:
+                check(part)
+            return coordinator, part
+
+        return self.retrying(attempt)
+
+    def supports(self, api: ApiKey, version: int | None = None) -> bool:
+        """Return whether the cluster supports a version of an API, by default the oldest that this client sends."""
+        wanted = _VERSIONS[api].start if version is None else version
+        return self.retrying(lambda: self._run(lambda router: router.supports(api, wanted)))
+
+    def broker_ids(self) -> list[int]:
+        """Return the ids of the running brokers."""
+        metadata = self.retrying(lambda: self._run(lambda router: _read_metadata(router, ())))
+        return sorted(broker.node_id for broker in metadata.brokers)
+
+    def by_coordinator(self, keys: Collection[str], key_type: KeyType) -> dict[int, list[str]]:
+        """Group the ids of groups or transactions by their coordinator's id. Call this inside `retrying`."""
+        is_batched = self.supports(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION)
+        names, step = sorted(set(keys)), _KEYS_PER_REQUEST if is_batched else 1
+        coordinators: dict[str, int] = {}
+        for start in range(0, len(names), step):
+            body = {
+                "key_type": key_type,
+                "key": names[start],
+                "coordinator_keys": names[start : start + step],
+            }
+            response = self.send_once(ApiKey.FIND_COORDINATOR, body)
+            for row in getattr(response, "coordinators", [response]):
+                check(row)
+                coordinators[getattr(row, "key", names[start])] = row.node_id
+        grouped: dict[int, list[str]] = {}
+        for name in names:
+            if name not in coordinators:
+                raise error_of(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, name)
+            grouped.setdefault(coordinators[name], []).append(name)
+        return grouped
+
+    def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
+        """Group partition numbers by their leader's id and their topic. Call this inside `retrying`."""
+        leaders: dict[Partition, int] = {}
+        for topic in self._run(
+            lambda router: _read_metadata(router, {name for name, _ in partitions})
+        ).topics:
+            check(topic, topic.name)
+            leaders |= {(topic.name, row.partition_index): row.leader_id for row in topic.partitions}
+        grouped: dict[int, dict[str, list[int]]] = {}
+        for name, number in partitions:
+            if (leader := leaders.get((name, number), -1)) < 0:
+                raise error_of(ErrorCode.LEADER_NOT_AVAILABLE, None, f"{name}-{number}")
+            grouped.setdefault(leader, {}).setdefault(name, []).append(number)
+        return grouped
+
+    def _run(self, exchange: Callable[[Router], Awaitable[T]], timeout_s: float = TIMEOUT_S) -> T:
+        """Run a coroutine function on the client's event loop, and map the client's exceptions."""
+
+        async def run(router: Router) -> T:
+            # The loop has not run since the last call, so let it notice connections that brokers have closed.
+            await asyncio.sleep(0)
+            router.connections.expire()
+            try:
+                await router.connections.bootstrap()
+            except RequestError as error:
+                raise UnsupportedSettingError(str(error)) from None
+            async with asyncio.timeout(timeout_s):
+                return await exchange(router)
+
+        with self._lock:
+            self._router = self._router or self._create_router()
+            try:
+                return self._runner.run(run(self._router))
+            except TimeoutError:
+                raise NoResponseError(f"no response within {timeout_s:.0f} s") from None
+            except EncodeError as error:
+                raise click.ClickException(f"Kafka's protocol cannot carry this value: {error}") from None
+            except RequestError as error:
+                if error.code is ErrorCode.NETWORK_EXCEPTION:
+                    raise NoResponseError(str(error)) from None
+                is_missing = error.code is ErrorCode.UNSUPPORTED_VERSION
+                prefix = "the cluster does not support this command: " if is_missing else ""
+                raise BrokerError(error.code, f"{prefix}{error}") from None
+
+    def _create_router(self) -> Router:
+        from strandline_broker.seams.clock import SystemClock
+        from strandline_broker.seams.local_network import LocalNetwork
+        from strandline_cli.client.protocol.connections import Connections
+        from strandline_cli.client.protocol.endpoint import Endpoint
+        from strandline_cli.client.protocol.router import Router
+
+        if not self._target.clients:
+            # All commands reject the same settings and explain a wrong address or password in the same way.
+            self._target.admin()
+        endpoint = Endpoint(self._target.addresses, self._target.settings)
+        connections = Connections(
+            "cluster", lambda: endpoint, LocalNetwork(), SystemClock(), random.SystemRandom()
+        )
+        self._resources.callback(self._runner.get_loop().close)
+        self._resources.callback(connections.close)
+        return Router("cluster", connections, _VERSIONS)
+
+
+async def _read_metadata(router: Router, topics: Collection[str]) -> Any:
+    body = {"topics": [{"name": name} for name in sorted(topics)], "allow_auto_topic_creation": False}
+    metadata = await router.send(ApiKey.METADATA, body)
+    if not metadata.brokers:
+        raise NoResponseError("no broker is ready")
+    router.update_brokers(metadata)
+    return metadata
+
+
+@contextlib.contextmanager
+def connect(target: Target) -> Iterator[ProtocolAdmin]:
+    """Yield a connected client, and close it afterwards. Raises ClickException."""
+    with contextlib.closing(ProtocolAdmin(target)) as admin:
+        admin.broker_ids()
+        yield admin
+
+
+def error_of(code: ErrorCode, message: str | None, subject: str = "") -> BrokerError:
+    """Return the exception for an error code of a response. `subject` names the part of the request that failed."""
+    text = message or code.name.replace("_", " ").capitalize()
+    return BrokerError(code, f"{subject}: {text}" if subject else text)
+
+
+def check(response: Any, subject: str = "") -> None:
+    """Raise BrokerError if a response, or a part of one, has an error code."""
+    if response.error_code:
+        raise error_of(response.error_code, getattr(response, "error_message", None), subject)

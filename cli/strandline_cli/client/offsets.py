@@ -1,0 +1,16 @@
+"""What commands and topic copies share when they search for offsets and report them."""
+
+from collections.abc import Mapping
+from typing import Final
+
+LOOKAHEAD_OFFSETS: Final = 1_000
+"""Producers set timestamps, so older records may follow a partition's first record at an end time. Commands and searches
+look this far for them. Only reading the rest of the partition can tell whether it has more."""
+_NAMED_PARTITIONS: Final = 5
+
+
+def name_offsets(offsets: Mapping[tuple[str, int], int]) -> str:
+    """Name the first few partitions with their offsets, for a message."""
+    named = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
+    more = f" and {len(named) - _NAMED_PARTITIONS} more" if len(named) > _NAMED_PARTITIONS else ""
+    return ", ".join(named[:_NAMED_PARTITIONS]) + more

@@ -1,0 +1,60 @@
+r"""Formats text for a terminal.
+
+Names, messages and records may contain control characters, which a terminal would interpret. Text output shows them as
+`\x1b`. JSON and YAML use their own escapes, so the values are preserved.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Sequence
+
+# Control characters except tab, Unicode line separators, and bidirectional overrides.
+_UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_SHORT = {"\n": r"\n", "\r": r"\r"}
+
+
+def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Format a table like kubectl, with three spaces between columns and control characters escaped."""
+    lines = [tuple(map(printable, line)) for line in (tuple(columns), *rows)]
+    widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
+    return "\n".join(
+        "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+        for line in lines
+    )
+
+
+def plural(count: int, noun: str) -> str:
+    """Return `1 topic` or `2 topics`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def warn(text: str) -> None:
+    """Print a warning on standard error."""
+    sys.stderr.write(f"warning: {printable(text)}\n")
+    sys.stderr.flush()
+
+
+def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
+    """Escape the characters that JSON allows but a terminal would interpret."""
+    return unsafe.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def printable(data: bytes | str | None) -> str:
+    """Escape untrusted text or bytes for display on one terminal line."""
+    if data is None:
+        return "null"
+    text = data if isinstance(data, str) else data.decode("utf-8", "backslashreplace")
+    return _UNSAFE.sub(_escape, text)
+
+
+def safe(text: str) -> str:
+    """Escape untrusted text for a terminal, preserving newlines."""
+    return UNSAFE_IN_LINES.sub(_escape, text)
+
+
+def _escape(found: re.Match[str]) -> str:
+    code = ord(found[0])
+    return _SHORT.get(found[0]) or (f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}")
