@@ -5,6 +5,9 @@ a source's batch may be a marker, may have lost records to compaction, and keeps
 
 Empty batches fill the gaps between the source's batches. Recovery, verification and followers take a gap for damage unless
 this log's own compaction explains it, and a log without gaps needs no exception from that rule.
+
+kafka-go panics at two consecutive empty batches, so one filler replaces a gap together with the source's empty batches
+next to it. Those only preserve the state of producers, which never write to this log.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from strandline_broker.wire.batch import (
     HEADER_SIZE,
     MAGIC,
     MAGIC_OFFSET,
+    NO_TIMESTAMP,
     PRODUCER_ID_OFFSET,
     build_batch,
     crc_ok,
@@ -31,6 +35,7 @@ from strandline_broker.wire.batch import (
     read_header,
     set_crc,
     set_leader_epoch,
+    set_max_timestamp_and_crc,
 )
 
 if TYPE_CHECKING:
@@ -81,6 +86,10 @@ def validate_batches(records: memoryview, first_offset: int, config: LogConfig) 
             header = read_header(data)
         batches.append(MirroredBatch(header, data))
         position, next_offset = position + header.size, header.next_offset
+    if position < len(records) and any(header.record_count for header, _ in batches):
+        # The next call returns the trailing empty batches, together with the gap that may follow them.
+        while not batches[-1].header.record_count:
+            batches.pop()
     return batches
 
 
@@ -167,22 +176,39 @@ def join_batches(
     """Return a log without gaps from `first_offset` to `end_offset`, or its first `MAX_APPEND_OFFSETS` offsets."""
     parts: list[bytes | memoryview] = []
     limit, next_offset = first_offset + MAX_APPEND_OFFSETS, first_offset
+    empty: list[MirroredBatch] = []  # the source's empty batches from `next_offset` on
 
     def fill(until: int) -> None:
-        for base_offset in range(next_offset, min(until, limit), FILLER_OFFSETS):
-            last_offset = min(base_offset + FILLER_OFFSETS, until) - 1
-            parts.append(
-                build_batch((), base_offset=base_offset, last_offset=last_offset, leader_epoch=leader_epoch)
-            )
+        if empty and (empty[0].header.base_offset, empty[0].header.next_offset) == (next_offset, until):
+            parts.append(empty[0].data)
+        else:
+            # The timestamp shows the copier that the source had a batch here.
+            timestamp = max((header.max_timestamp for header, _ in empty), default=NO_TIMESTAMP)
+            for base_offset in range(next_offset, min(until, limit), FILLER_OFFSETS):
+                last_offset = min(base_offset + FILLER_OFFSETS, until) - 1
+                parts.append(_filler(base_offset, last_offset, leader_epoch, timestamp))
+        empty.clear()
 
-    for header, data in batches:
+    for batch in batches:
+        header, data = batch
         if header.base_offset >= limit:
             end_offset = header.base_offset
             break
+        set_leader_epoch(data, leader_epoch)
+        if not header.record_count and header.next_offset <= limit:
+            empty.append(batch)
+            continue
         if header.base_offset > next_offset:
             fill(header.base_offset)
-        set_leader_epoch(data, leader_epoch)
         parts.append(data)
         next_offset = header.next_offset
     fill(end_offset)
     return memoryview(b"".join(parts))
+
+
+def _filler(base_offset: int, last_offset: int, leader_epoch: int, max_timestamp: int) -> memoryview:
+    data = bytearray(
+        build_batch((), base_offset=base_offset, last_offset=last_offset, leader_epoch=leader_epoch)
+    )
+    set_max_timestamp_and_crc(data, max_timestamp, log_append_time=False)
+    return memoryview(data)

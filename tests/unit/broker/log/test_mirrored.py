@@ -112,3 +112,16 @@ def test_open_transactions_are_limited(monkeypatch):
     mirrored.check_open_transactions(log, validate(third + marker(3, commit=True, producer_id=1)))
     with pytest.raises(KafkaError, match="2 open transactions"):
         mirrored.check_open_transactions(log, validate(third))
+
+
+@pytest.mark.parametrize("batches_per_write", [2, 500])
+def test_a_gap_and_the_empty_batches_next_to_it_become_one_batch(monkeypatch, batches_per_write):
+    monkeypatch.setattr(mirrored, "MAX_BATCHES", batches_per_write)
+    empty = build_batch([], base_offset=3, last_offset=4, producer_id=7)
+    rest = data(0, b"x") + changed(empty, fields.MAX_TIMESTAMP_OFFSET, ">q", 99) + data(8, b"y")
+    stored, end = b"", 0
+    while batches := validate(rest, end):
+        stored += mirrored.join_batches(batches, end, batches[-1].header.next_offset, 0)
+        rest, end = rest[sum(header.size for header, _ in batches) :], batches[-1].header.next_offset
+    _, filler, _ = (header for _, header in iter_batches(stored))
+    assert (filler.base_offset, filler.next_offset, filler.max_timestamp) == (1, 8, 99)
