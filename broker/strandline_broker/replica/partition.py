@@ -1065,7 +1065,8 @@ class Partition:
         KAFKA_STORAGE_ERROR, NOT_LEADER_OR_FOLLOWER.
         """
         self.check_leader()
-        if self.log.config.only_compact:
+        # The source of a mirror may have deleted records while it had another policy.
+        if self.log.config.only_compact and not self.log.config.is_following:
             raise KafkaError(
                 ErrorCode.POLICY_VIOLATION,
                 "records cannot be deleted by offset because cleanup.policy is compact",

@@ -45,11 +45,10 @@ async def watch_target(mirror: Mirror) -> None:
 
 
 async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
-    """Delete the records that the source has deleted. Raises RequestError."""
+    """Delete the records that the source has deleted, whatever its cleanup policy is by now. Raises RequestError."""
     starts = {
         partition.key: start
         for topic in topics
-        if "delete" in topic.settings.get("cleanup.policy", "")
         for partition in topic.existing
         if (start := _wanted_start(partition)) > partition.target_start
     }
