@@ -142,7 +142,8 @@ def test_defaults_are_valid() -> None:
 
 
 def test_every_setting_is_applied_or_marked_as_ignored() -> None:
-    sources = {path: path.read_text(encoding="utf-8") for path in (ROOT / "broker").rglob("*.py")}
+    paths = [*(ROOT / "broker").rglob("*.py"), *(ROOT / "cluster").rglob("*.py")]
+    sources = {path: path.read_text(encoding="utf-8") for path in paths}
     table = Path(topic_config.__file__)
     obeyed = set()
     for name in topic_config.TOPIC_CONFIGS:
