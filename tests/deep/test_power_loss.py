@@ -138,7 +138,7 @@ def _report_unsynced_starts() -> ExitStack:
 
     def broken(log: Log, offset: int, then: Callable[[], object] | None = None) -> None:
         advance(log, offset, then)
-        log.start_offset = max(log.start_offset, offset)
+        log.boundaries.local_start = max(log.start_offset, offset)
 
     return _break(Log, "advance_start", broken)
 

@@ -158,15 +158,11 @@ def offset_checkpoint(data: bytes) -> None:
 
 
 def epoch_checkpoint(data: bytes) -> None:
-    disk = SimDisk()
-    disk.write_atomic("f", data)
-    checkpoints.read_epochs(disk, "f")
+    checkpoints.decode_epochs(data)
 
 
 def start_checkpoint(data: bytes) -> None:
-    disk = SimDisk()
-    disk.write_atomic("f", data)
-    checkpoints.read_single_offset(disk, "f")
+    checkpoints.decode_single_offset(data)
 
 
 def partition_metadata(data: bytes) -> None:

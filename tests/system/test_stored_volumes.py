@@ -10,7 +10,7 @@ import pytest
 from strandline_broker.log.checksums import is_intact
 from strandline_broker.log.log import DamageWatcher
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.small_files import check_small_files
+from strandline_broker.log.small_file_scrub import check_small_files
 from strandline_broker.log.verify import verify_range
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.local_disk import LocalDisk

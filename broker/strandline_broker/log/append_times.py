@@ -46,6 +46,33 @@ class Mark(NamedTuple):
     is_known: bool
 
 
+class StoredTimes(NamedTuple):
+    """The content of the file. `AppendTimes` explains the fields."""
+
+    uploaded_end: int
+    marks: list[Mark]
+
+
+def encode_times(times: StoredTimes) -> bytes:
+    """Encode an `append-times` file."""
+    body = _HEADER.pack(_VERSION, times.uploaded_end) + b"".join(_MARK.pack(*mark) for mark in times.marks)
+    return _CHECKSUM.pack(zlib.crc32(body)) + body
+
+
+def decode_times(data: bytes) -> StoredTimes:
+    """Decode an `append-times` file. Raises ValueError."""
+    body = data[_CHECKSUM.size :]
+    try:
+        version, uploaded_end = _HEADER.unpack_from(body)
+        if _CHECKSUM.unpack_from(data)[0] != zlib.crc32(body) or version != _VERSION:
+            raise ValueError("wrong checksum or version")
+        return StoredTimes(
+            uploaded_end, [Mark(*fields) for fields in _MARK.iter_unpack(body[_HEADER.size :])]
+        )
+    except struct.error as error:
+        raise ValueError(str(error)) from error
+
+
 class AppendTimes:
     """The marks of one log, in the order of their offsets."""
 
@@ -62,27 +89,33 @@ class AppendTimes:
     )
 
     def __init__(
-        self, disk: Disk, changes: FileChanges, directory: str, now_ms: int, *, has_records: bool
+        self,
+        disk: Disk,
+        changes: FileChanges,
+        directory: str,
+        now_ms: int,
+        *,
+        stored: StoredTimes | None,
+        has_records: bool,
     ) -> None:
         self._changes = changes
         self._is_write_queued = False
         self._disk = disk
         self._path = f"{directory}/{APPEND_TIMES}"
-        self._marks: list[Mark] = []
+        self._marks = stored.marks if stored is not None else []
         self._follows_leader = False
         self._wants_mark = False
-        self.uploaded_end = 0
-        """The last known end offset of the uploaded records. It is used only for ages, never to delete anything."""
+        self.uploaded_end = stored.uploaded_end if stored is not None else 0
+        """The last known end offset of the uploaded records. It never causes a deletion."""
         self.newest_offset = -1
         """The offset of the last mark; -1 if there is none."""
-        stored = self._read()
         # A time in the future means that the clock was set back while the broker was down.
         marks = [
-            mark if mark.time_ms <= now_ms else Mark(mark.offset, now_ms, is_known=False) for mark in stored
+            mark if mark.time_ms <= now_ms else Mark(mark.offset, now_ms, is_known=False)
+            for mark in self._marks
         ]
         if has_records and not marks:
             marks = [Mark(0, now_ms, is_known=False)]
-        self._marks = stored
         self._set(marks)
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int) -> int:
@@ -124,7 +157,7 @@ class AppendTimes:
         """Record that the bucket has all records below `end_offset`."""
         if end_offset > self.uploaded_end:
             self.uploaded_end = end_offset
-            self._write()
+            self.store()
 
     def shift(self, delta_ms: int) -> None:
         """Move all marks by the same step as the wall clock."""
@@ -151,26 +184,14 @@ class AppendTimes:
         self.newest_offset = marks[-1].offset if marks else -1
         if marks != self._marks:
             self._marks = marks
-            self._write()
+            self.store()
 
-    def _read(self) -> list[Mark]:
-        """Load `uploaded_end` and return the stored marks, or no marks if the file is missing or corrupt."""
-        try:
-            data = self._disk.read_bytes(self._path)
-            body = data[_CHECKSUM.size :]
-            version, uploaded_end = _HEADER.unpack_from(body)
-            if _CHECKSUM.unpack_from(data)[0] != zlib.crc32(body) or version != _VERSION:
-                raise ValueError("wrong checksum or version")
-            marks = [Mark(*fields) for fields in _MARK.iter_unpack(body[_HEADER.size :])]
-        except FileNotFoundError:
-            return []
-        except (OSError, ValueError, struct.error) as error:
-            logger.info("%s is ignored, so the age of the records is unknown: %s", self._path, error)
-            return []
-        self.uploaded_end = uploaded_end
-        return marks
+    @property
+    def stored(self) -> StoredTimes | None:
+        """What the file should contain once the log's steps have finished, or None if the log needs no file."""
+        return StoredTimes(self.uploaded_end, self._marks) if self.uploaded_end or self._marks else None
 
-    def _write(self) -> None:
+    def store(self) -> None:
         """Schedule a rewrite of the file. A queued step writes the newest marks, so one such step is enough."""
         if not self._is_write_queued:
             self._is_write_queued = True
@@ -178,9 +199,8 @@ class AppendTimes:
 
     def _write_file(self) -> None:
         self._is_write_queued = False
-        body = _HEADER.pack(_VERSION, self.uploaded_end) + b"".join(_MARK.pack(*mark) for mark in self._marks)
         # Emptying the file first would free its block, and ext4 would write the new one out at once.
-        write_end(self._disk, self._path, 0, _CHECKSUM.pack(zlib.crc32(body)) + body)
+        write_end(self._disk, self._path, 0, encode_times(StoredTimes(self.uploaded_end, self._marks)))
 
     def _warn_unwritten(self, error: OSError) -> None:
         logger.warning("%s cannot be written; after a restart, records may look older: %s", self._path, error)

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from strandline_broker.log.checksums import verified, with_checksum
+from strandline_broker.log.checksums import has_checksum, verified, with_checksum
 
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
@@ -29,6 +29,8 @@ HIGH_WATERMARKS = "replication-offset-checkpoint"
 CLEANER_OFFSETS = "cleaner-offset-checkpoint"
 
 TopicPartition = tuple[str, int]
+Holds = tuple[tuple[int, int], ...]
+"""Ranges of offsets, each as [start, end)."""
 
 
 class CorruptCheckpoint(ValueError):  # noqa: N818 # named for the condition
@@ -42,20 +44,31 @@ def _encode(lines: Iterable[str]) -> bytes:
     return with_checksum(content) if entries else content
 
 
-def _decode(data: bytes, path: str) -> list[list[str]]:
+def _decode(data: bytes) -> list[list[str]]:
     try:
         lines = verified(data).decode("ascii").split("\n")
         if not data:
             return []
         if lines[0] != "0":
-            raise CorruptCheckpoint(f"{path}: unknown version {lines[0]!r}")
+            raise CorruptCheckpoint(f"unknown version {lines[0]!r}")
         count = int(lines[1])
         entries = [line.split() for line in lines[2:] if line]
     except (ValueError, IndexError) as error:
-        raise CorruptCheckpoint(f"{path}: {error}") from error
+        raise CorruptCheckpoint(str(error)) from error
     if len(entries) != count:
-        raise CorruptCheckpoint(f"{path}: {count} entries expected, {len(entries)} found")
+        raise CorruptCheckpoint(f"{count} entries expected, {len(entries)} found")
     return entries
+
+
+def _decode_rows(data: bytes, width: int) -> list[list[int]]:
+    """Return the entries of a checkpoint that has `width` numbers on each line. Raises CorruptCheckpoint."""
+    entries = _decode(data)
+    if any(len(fields) != width for fields in entries):
+        raise CorruptCheckpoint(f"expected {width} numbers on each line")
+    try:
+        return [list(map(int, fields)) for fields in entries]
+    except ValueError as error:
+        raise CorruptCheckpoint(str(error)) from error
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> bytes:
@@ -66,12 +79,10 @@ def encode_offsets(offsets: Mapping[TopicPartition, int]) -> bytes:
 def read_offsets(disk: Disk, path: str) -> dict[TopicPartition, int]:
     """Read an offset checkpoint. A missing file counts as empty. Raises CorruptCheckpoint."""
     try:
-        entries = _decode(disk.read_bytes(path), path)
+        entries = _decode(disk.read_bytes(path))
         return {(topic, int(partition)): int(offset) for topic, partition, offset in entries}
     except FileNotFoundError:
         return {}
-    except CorruptCheckpoint:
-        raise
     except ValueError as error:
         raise CorruptCheckpoint(f"{path}: {error}") from error
 
@@ -81,14 +92,21 @@ def encode_epochs(epochs: Iterable[tuple[int, int]]) -> bytes:
     return _encode(f"{epoch} {start}" for epoch, start in epochs)
 
 
-def read_epochs(disk: Disk, path: str) -> list[tuple[int, int]]:
-    """Read a leader epoch checkpoint. Raises FileNotFoundError, CorruptCheckpoint."""
-    try:
-        return [(int(epoch), int(start)) for epoch, start in _decode(disk.read_bytes(path), path)]
-    except CorruptCheckpoint:
-        raise
-    except ValueError as error:
-        raise CorruptCheckpoint(f"{path}: {error}") from error
+def decode_epochs(data: bytes) -> list[tuple[int, int]]:
+    """Decode a leader epoch checkpoint. Raises CorruptCheckpoint."""
+    return [(epoch, start) for epoch, start in _decode_rows(data, 2)]
+
+
+def encode_holds(holds: Holds) -> bytes:
+    """Encode a `tier-holds` file. Kafka does not read it, so it has a checksum even without entries."""
+    return with_checksum(b"0\n%d\n" % len(holds) + b"".join(b"%d %d\n" % hold for hold in holds))
+
+
+def decode_holds(data: bytes) -> Holds:
+    """Decode a `tier-holds` file. Raises CorruptCheckpoint."""
+    if not has_checksum(data):
+        raise CorruptCheckpoint("the file is incomplete")
+    return tuple((start, end) for start, end in _decode_rows(data, 2))
 
 
 def encode_single_offset(offset: int) -> bytes:
@@ -96,10 +114,9 @@ def encode_single_offset(offset: int) -> bytes:
     return encode_numbers([offset])
 
 
-def read_single_offset(disk: Disk, path: str) -> int | None:
-    """Read a checkpoint that holds one offset, or return None if the file is missing. Raises CorruptCheckpoint."""
-    numbers = read_numbers(disk, path, 1)
-    return numbers[0] if numbers is not None else None
+def decode_single_offset(data: bytes) -> int:
+    """Decode a checkpoint that holds one offset. Raises CorruptCheckpoint."""
+    return decode_numbers(data, 1)[0]
 
 
 def encode_numbers(numbers: Iterable[int]) -> bytes:
@@ -107,20 +124,12 @@ def encode_numbers(numbers: Iterable[int]) -> bytes:
     return _encode([" ".join(map(str, numbers))])
 
 
-def read_numbers(disk: Disk, path: str, count: int) -> list[int] | None:
-    """Read a checkpoint of `count` numbers, or return None if the file is missing. Raises CorruptCheckpoint."""
-    try:
-        (fields,) = _decode(disk.read_bytes(path), path)
-        numbers = [int(field) for field in fields]
-    except FileNotFoundError:
-        return None
-    except CorruptCheckpoint:
-        raise
-    except ValueError as error:
-        raise CorruptCheckpoint(f"{path}: {error}") from error
-    if len(numbers) != count:
-        raise CorruptCheckpoint(f"{path}: expected {count} numbers, found {len(numbers)}")
-    return numbers
+def decode_numbers(data: bytes, count: int) -> list[int]:
+    """Decode a checkpoint that holds one line of `count` numbers. Raises CorruptCheckpoint."""
+    rows = _decode_rows(data, count)
+    if len(rows) != 1:
+        raise CorruptCheckpoint(f"1 entry expected, {len(rows)} found")
+    return rows[0]
 
 
 def encode_partition_metadata(topic_id: UUID) -> bytes:

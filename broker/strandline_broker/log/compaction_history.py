@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.log.checkpoints import CorruptCheckpoint, encode_numbers, read_numbers
+from strandline_broker.log.checkpoints import decode_numbers, encode_numbers
 from strandline_broker.log.names import COMPACTION_HISTORY
 from strandline_broker.wire.fetch import NEVER_COMPACTED, CompactionOffsets
 
@@ -24,6 +24,24 @@ logger = logging.getLogger(__name__)
 NO_SOURCE = (-1, -1)
 
 
+class StoredHistory(NamedTuple):
+    """The content of the file. `CompactionHistory` explains the fields."""
+
+    offsets: CompactionOffsets
+    source: tuple[int, int]
+
+
+def encode_history(history: StoredHistory) -> bytes:
+    """Encode a `compaction-history` file."""
+    return encode_numbers((*history.offsets, *history.source))
+
+
+def decode_history(data: bytes) -> StoredHistory:
+    """Decode a `compaction-history` file. Raises CorruptCheckpoint."""
+    *offsets, source_epoch, source_removals = decode_numbers(data, 5)
+    return StoredHistory(CompactionOffsets(*offsets), (source_epoch, source_removals))
+
+
 class CompactionHistory:
     """The compaction offsets of one log, and the leader's log that it was last copied from."""
 
@@ -35,11 +53,19 @@ class CompactionHistory:
         "offsets",
         "replays",
         "source",
+        "stored",
         "superseded_below",
     )
 
-    def __init__(self, disk: Disk, directory: str, lock: threading.Lock, log_end: int = 0) -> None:
-        """Load the history; `lock` orders writes with the log's deletion. Raises DiskError."""
+    def __init__(
+        self,
+        disk: Disk,
+        directory: str,
+        lock: threading.Lock,
+        stored: StoredHistory | None,
+        unknown_below: int,
+    ) -> None:
+        """`lock` orders writes with the log's deletion. If the file is damaged, `unknown_below` is the log end."""
         self._disk = disk
         self._path = f"{directory}/{COMPACTION_HISTORY}"
         self._lock = lock
@@ -50,14 +76,12 @@ class CompactionHistory:
         """The `removed_below` that a leader last sent. It is not stored."""
         self.replays = 0
         """The number of running replays, which must not miss a tombstone or marker."""
-        try:
-            stored = read_numbers(disk, self._path, 5)
-        except CorruptCheckpoint as error:
-            logger.error("%s; assuming that the whole log was compacted", error)
-            stored = [log_end, log_end, log_end, *NO_SOURCE]
+        self.stored = stored
+        """What the file should contain, or None if there is no valid file."""
         if stored is not None:
-            self.offsets = CompactionOffsets(*stored[:3])
-            self.source = (stored[3], stored[4])
+            self.offsets, self.source = stored
+        elif unknown_below:
+            self.offsets = CompactionOffsets(unknown_below, unknown_below, unknown_below)
         self.superseded_below = self.offsets.compacted_below
         """Like `compacted_below`, but exact for this replica's own cleanings. Uploads use it. It is not stored."""
 
@@ -135,6 +159,6 @@ class CompactionHistory:
 
     def _store(self, offsets: CompactionOffsets, source: tuple[int, int]) -> None:
         # The stored count is one ahead, so `count_removal` needs no write and a restart never reuses a count.
-        numbers = (offsets.compacted_below, offsets.removed_below, offsets.removals + 1, *source)
-        self._disk.write_atomic(self._path, encode_numbers(numbers))
-        self.offsets, self.source = offsets, source
+        stored = StoredHistory(offsets._replace(removals=offsets.removals + 1), source)
+        self._disk.write_atomic(self._path, encode_history(stored))
+        self.offsets, self.source, self.stored = offsets, source, stored

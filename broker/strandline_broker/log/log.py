@@ -38,17 +38,17 @@ from crc32c import crc32c
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.append_times import AppendTimes
+from strandline_broker.log.boundaries import Boundaries
 from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
-from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
+from strandline_broker.log.checkpoints import encode_epochs
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.evidence import LastRun
 from strandline_broker.log.files import ClosedFile, FileCache, write_file
 from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, latest_batch
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
-    LOG_START_CHECKPOINT,
     LOG_SUFFIX,
-    TIER_LOG_START,
     split_name,
 )
 from strandline_broker.log.producers import (
@@ -69,7 +69,6 @@ from strandline_broker.log.segment import (
     Segment,
     TornAppend,
 )
-from strandline_broker.log.tier import LogTier
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.validate import validate_client_batch
 from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
@@ -86,6 +85,7 @@ from strandline_broker.wire.batch import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from strandline_broker.log.boundaries import LogTier
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.epochs import LeaderEpochs
@@ -180,9 +180,9 @@ class Log:
         "_staged_bytes",
         "_unnamed_bases",
         "_unsynced_rolls",
-        "_wanted_start",
         "active",
         "append_times",
+        "boundaries",
         "changes",
         "cleaning",
         "compaction",
@@ -206,10 +206,8 @@ class Log:
         "snapshots",
         "spares",
         "staged",
-        "start_offset",
         "sync_round",
         "synced_end",
-        "tier",
         "watcher",
     )
 
@@ -263,7 +261,7 @@ class Log:
         """Open the log in `directory`, or create it.
 
         `clean` means that the log was last shut down with `close`. Otherwise the log is validated from `recovery_point` on,
-        truncated at the first invalid batch, and synced. `start_offset` is the checkpointed minimum for the log start.
+        truncated at the first invalid batch, and synced. `start_offset` is the log start in the broker's checkpoint.
         Transactions with a marker at or above `high_watermark` are not settled. `names_synced` means that the caller has
         synced the directory. Raises DiskError.
         """
@@ -272,15 +270,13 @@ class Log:
         log = cls(files, directory, config, producer_expiration_ms)
         log.producers.committed_end = high_watermark
         try:
-            log._load(now_ms, recovery_point, start_offset, clean=clean, names_synced=names_synced)
+            log._load(now_ms, LastRun(clean, recovery_point, start_offset), names_synced=names_synced)
         except BaseException:
             files.forget_directory(directory)
             raise
         return log
 
-    def _load(
-        self, now_ms: int, recovery_point: int, start_offset: int, *, clean: bool, names_synced: bool
-    ) -> None:
+    def _load(self, now_ms: int, last_run: LastRun, *, names_synced: bool) -> None:
         loaded = load_log(
             self.files,
             self.changes,
@@ -288,19 +284,28 @@ class Log:
             self._config,
             self.producers,
             now_ms=now_ms,
-            clean=clean,
-            recovery_point=recovery_point,
-            start_offset=start_offset,
+            last_run=last_run,
             names_synced=names_synced,
         )
+        history = loaded.evidence.compaction
         self.compaction = CompactionHistory(
-            self.disk, self.directory, self.small_files_lock, loaded.report.end_offset
+            self.disk,
+            self.directory,
+            self.small_files_lock,
+            history.value,
+            unknown_below=loaded.report.end_offset if history.exists else 0,
         )
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
         self.snapshots: list[int] = loaded.snapshots
-        self.start_offset = self._wanted_start = loaded.start_offset
-        self.tier: LogTier | None = loaded.tier
+        self.boundaries = Boundaries(
+            self.disk,
+            self.changes,
+            self.directory,
+            epochs=self.epochs,
+            evidence=loaded.evidence,
+            decision=loaded.decision,
+        )
         self.staged: list[Batch] = []
         self._staged_bytes = 0
         self.now_ms = now_ms
@@ -308,7 +313,12 @@ class Log:
         self.end_offset = self._next_offset = self.active.next_offset
         self.synced_end = self.end_offset
         self.append_times = AppendTimes(
-            self.disk, self.changes, self.directory, now_ms, has_records=self.size_bytes > 0
+            self.disk,
+            self.changes,
+            self.directory,
+            now_ms,
+            stored=loaded.evidence.times.value,
+            has_records=self.size_bytes > 0,
         )
         self._dirty_files: list[File | ClosedFile] = []
         # The companions of a segment are its indexes and its producer snapshot. These await the scheduling of their sync.
@@ -341,6 +351,16 @@ class Log:
     # -- state -----------------------------------------------------------------------------------------------
 
     @property
+    def start_offset(self) -> int:
+        """The first offset on this broker."""
+        return self.boundaries.local_start
+
+    @property
+    def tier(self) -> LogTier | None:
+        """The state of a tiered log, or None."""
+        return self.boundaries.tier
+
+    @property
     def last_epoch(self) -> int:
         """The newest leader epoch in this log, -1 for none."""
         return self.epochs.latest_epoch
@@ -361,10 +381,7 @@ class Log:
     @property
     def is_moving_start(self) -> bool:
         """Whether a new log start is waiting to become durable."""
-        tier = self.tier
-        return self._wanted_start > self.start_offset or (
-            tier is not None and tier.wanted_start > tier.log_start
-        )
+        return self.boundaries.is_moving
 
     @property
     def size_bytes(self) -> int:
@@ -391,7 +408,7 @@ class Log:
         return (
             LONG_MAX
             if self._config.compact
-            else max(self.compaction.offsets.compacted_below, self._wanted_start)
+            else max(self.compaction.offsets.compacted_below, self.boundaries.wanted_start)
         )
 
     def may_end_early(self, segment: Segment) -> bool:
@@ -401,7 +418,7 @@ class Log:
         would overflow. Any other gap between two segments means that a file is missing or has lost its end.
         """
         is_overflow = segment.next_offset >= segment.max_next_offset
-        return segment.next_offset <= (self.gaps_below if is_overflow else self._wanted_start)
+        return segment.next_offset <= (self.gaps_below if is_overflow else self.boundaries.wanted_start)
 
     @property
     def damage(self) -> list[tuple[Segment, DamagedRange]]:
@@ -948,14 +965,14 @@ class Log:
         shared = self.active.shared_read
         if (
             shared is not None
-            and shared[0] == offset >= self.start_offset
+            and shared[0] == offset >= self.boundaries.local_start
             and shared[1] == upper_offset
             and shared[2].length <= max_bytes
             and not self.active.damage
         ):
             return shared[2]
         end_offset = self.end_offset
-        if offset < self.start_offset or offset > end_offset:
+        if offset < self.boundaries.local_start or offset > end_offset:
             raise KafkaError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"offset {offset} is not in [{self.start_offset}, {end_offset}]",
@@ -1128,19 +1145,14 @@ class Log:
         if self.is_offline_for_caller:
             self._raise_offline()
         assert not self.staged, "batches are staged"
-        if offset < self._wanted_start:
+        if offset < self.boundaries.wanted_start:
             self.reset_to(offset)
             return
         self.epochs.truncate_from_end(min(offset, self.end_offset))
         if offset >= self.end_offset:
             return
         try:
-            if self._wanted_start > self.start_offset:
-                # The new log end depends on the pending log start, whose step may fail without taking the log offline.
-                # Write the log start again, in a step that has no error handler.
-                self.changes.add(
-                    self._start_writer(self._wanted_start), partial(self._adopt_start, self._wanted_start)
-                )
+            self.boundaries.require_wanted_start()  # the new log end depends on it
             self._lower_recovery_point(self._end_below(offset))
             self._cut_segments(offset)
             self._finish_truncation()
@@ -1197,7 +1209,7 @@ class Log:
         """Reset the offsets, snapshots and producer state to the new log end, and sync. Raises DiskError."""
         active = self.active
         # The log start may lie within the batch that was dropped.
-        active.next_offset = max(active.next_offset, self._wanted_start)
+        active.next_offset = max(active.next_offset, self.boundaries.wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
         while self.snapshots and self.snapshots[-1] > end:
@@ -1240,12 +1252,11 @@ class Log:
             segment = self._new_segment(offset)
             segment.create()
             self.set_segments([segment])
-            self.start_offset = self._wanted_start = offset
             self.epochs.clear()
             # A snapshot at `offset` would keep transactions open whose markers the leader may have removed.
             while self.snapshots:
                 self._remove_snapshot(self.snapshots.pop())
-            self.changes.add(self._start_writer(offset), self._adopt_tier_start)
+            self.boundaries.reset_local_start(offset)
             self._finish_truncation()
             self.changes.add(partial(self.compaction.reset, 0))
             self._install_state(offset, list(epochs), list(producers))
@@ -1290,101 +1301,22 @@ class Log:
             raise KafkaError(
                 ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is beyond the log end {self.end_offset}"
             )
-        if offset <= self._wanted_start:
-            if then is not None:
-                self.changes.after(then)
-            return
-
-        def done() -> None:
-            self._adopt_start(offset)
-            # On a full disk, the sync could fail before the deletion has freed any space, and take the log offline.
-            if self.tier is None and self.epochs.dirty and not self.pause_count:
-                self.sync_soon()  # after a crash, `restore_tier` would take stale epochs for offloaded records
-            if then is not None:
-                then()
-
-        self._wanted_start = offset
-        self._store_start(self._start_writer(offset), done)
+        if offset > self.boundaries.wanted_start:
+            self.boundaries.advance_local_start(offset, then)
+        elif then is not None:
+            self.changes.after(then)
 
     def advance_tier_start(self, offset: int) -> None:
         """Advance the log start of both tiers as soon as it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-        tier = self.tier
-        assert tier is not None, "the log is tiered"
-        if offset > tier.wanted_start:
-            tier.wanted_start = offset
-            self._store_start(partial(tier.store, offset), self._adopt_tier_start)
-
-    def restore_tier(self) -> None:
-        """On a log that was just opened and should be tiered, replace a missing `tier-log-start`. Raises KafkaError.
-
-        `start_tiering` would take the local start for the log start, and so delete all offloaded records. Only a tiered log
-        keeps the leader epochs of records that have left its volume, so these epochs show where the log starts.
-        """
-        entries = self.recovery.earlier_epochs
-        if self.tier is not None or not entries or entries[-1][0] != self.epochs.latest_epoch:
-            return
-        log_start = entries[0][1]
-        logger.error("%s: %s is missing; using offset %d", self.directory, TIER_LOG_START, log_start)
-        for epoch, start_offset in entries:
-            self.epochs.assign(epoch, start_offset)
-        self.tier = LogTier(self.disk, self.directory, log_start, is_stored=False)
-        self._store_start(partial(self.tier.store, log_start))
+        self.boundaries.advance_tier_start(offset)
 
     def start_tiering(self) -> LogTier:
         """Mark the log as tiered, unless it already is. The mark is durable before any deletion. Raises KafkaError."""
-        if self.tier is None:
-            if self.failed:
-                self._raise_offline()
-            tier = LogTier(self.disk, self.directory, self._wanted_start, is_stored=False)
-            self._store_start(partial(tier.store, tier.log_start))
-            self.tier = tier
-        return self.tier
-
-    def store_start_again(self) -> None:
-        """Write the local log start again, unless a new one is about to replace it. Raises KafkaError if inline."""
-        if not self.is_moving_start:
-            self._store_start(self._start_writer(self.start_offset))
-
-    def _store_start(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
-        """Add a step that writes a log start. A failure leaves the log online. Raises KafkaError if inline."""
-
-        def failed(error: OSError) -> None:
-            logger.error("%s: cannot record the log start offset: %s", self.directory, error)
-            if self._wanted_start == wanted_start:
-                self._wanted_start = self.start_offset
-            if self.tier is not None and self.tier.wanted_start == wanted_tier_start:
-                self.tier.wanted_start = self.tier.log_start
-
-        wanted_start = self._wanted_start
-        wanted_tier_start = self.tier.wanted_start if self.tier is not None else -1
-        if (error := self.changes.add(job, done, failed, background=True)) is not None:
-            raise self._storage_error(error) from error
-
-    def _start_writer(self, offset: int) -> Callable[[], None]:
-        """Return a job that records the local log start. The job first records a pending log start of the tier."""
-        tier = self.tier
-        tier_start = tier.wanted_start if tier is not None else 0
-
-        def write() -> None:
-            if tier is not None:
-                tier.store(tier_start)
-            self.disk.write_atomic(f"{self.directory}/{LOG_START_CHECKPOINT}", encode_single_offset(offset))
-
-        return write
-
-    def _adopt_start(self, offset: int) -> None:
-        """Use a log start that has become durable, unless a reset has replaced it."""
-        self._adopt_tier_start()
-        if self.start_offset < offset <= self._wanted_start:
-            self.start_offset = offset
-            self.epochs.truncate_from_start(offset if self.tier is None else self.tier.log_start)
-
-    def _adopt_tier_start(self) -> None:
-        tier = self.tier
-        if tier is not None and tier.stored_start > tier.log_start:
-            tier.log_start = tier.stored_start
-            tier.wanted_start = max(tier.wanted_start, tier.log_start)
-            self.epochs.truncate_from_start(tier.log_start)
+        if self.tier is not None:
+            return self.tier
+        if self.failed:
+            self._raise_offline()
+        return self.boundaries.start_tiering()
 
     # -- durability ------------------------------------------------------------------------------------------
 
@@ -1392,6 +1324,17 @@ class Log:
     def wants_sync(self) -> bool:
         """Whether the log has unsynced changes."""
         return self._active_dirty or bool(self._dirty_files or self.dirty_directories) or self.epochs.dirty
+
+    @property
+    def stored_epochs(self) -> list[tuple[int, int]] | None:
+        """What `leader-epoch-checkpoint` should contain, or None if there are no epochs or a sync has yet to write them."""
+        is_unwritten = self.epochs.dirty or any(work.small_files for work in self._in_flight)
+        return None if is_unwritten or not self.epochs else self.epochs.entries
+
+    def store_epochs_again(self) -> None:
+        """Request a sync that writes the leader epochs, even if they are unchanged."""
+        self.epochs.dirty = True
+        self.sync_soon()
 
     def sync_soon(self) -> None:
         """Request a sync of everything written so far. `synced_end` advances when it completes."""
@@ -1506,12 +1449,18 @@ class Log:
         with self.changes.inline():
             self.changes.error = None
             self._in_flight = [work for work in self._in_flight if not work.is_step]
-            synced_end, recovery_point = self.synced_end, self.recovery_point
+            synced_end = self.synced_end
+            last_run = LastRun(
+                clean=False,
+                recovery_point=self.recovery_point,
+                checkpointed_start=0,
+                in_memory=self.boundaries.current,
+            )
             self._forget_files()
             self.sync_round += 1
             self._reopening_thread = threading.get_ident()
             try:
-                self._load(now_ms, recovery_point, self.start_offset, clean=False, names_synced=False)
+                self._load(now_ms, last_run, names_synced=False)
                 if self.end_offset > synced_end:
                     self.truncate_to(synced_end)
                 elif self.keeper is not None:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.boundaries import initial_tier_files
 from strandline_broker.log.checkpoints import (
     CLEANER_OFFSETS,
     HIGH_WATERMARKS,
@@ -35,9 +36,7 @@ from strandline_broker.log.checkpoints import (
     decode_partition_metadata,
     encode_offsets,
     encode_partition_metadata,
-    encode_single_offset,
     read_offsets,
-    read_single_offset,
 )
 from strandline_broker.log.checksums import has_checksum
 from strandline_broker.log.config import LogConfig
@@ -45,10 +44,8 @@ from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, File
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
-    LOG_START_CHECKPOINT,
     LOG_SUFFIX,
     PARTITION_METADATA,
-    TIER_LOG_START,
     file_name,
     hidden_log_key,
     log_directory,
@@ -60,6 +57,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention, obsolete_segments
 from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
+from strandline_broker.log.small_files import LOCAL_START
 from strandline_broker.log.spares import Spares
 from strandline_broker.problems import Problems
 
@@ -227,11 +225,9 @@ class LogManager:
             return starts
         checked = {}
         for key, offset in starts.items():
-            with suppress(CorruptCheckpoint, OSError):
-                own = read_single_offset(
-                    self._disk, self._path(f"{log_directory(*key)}/{LOG_START_CHECKPOINT}")
-                )
-                checked[key] = min(offset, own or 0)
+            with suppress(OSError):
+                own = LOCAL_START.read(self._disk, self._path(log_directory(*key)))
+                checked[key] = min(offset, own.value or 0)
         return checked
 
     def _open(
@@ -388,7 +384,7 @@ class LogManager:
                 file_name(0, LOG_SUFFIX): b"",
             }
             if log.tiered:
-                contents[TIER_LOG_START] = encode_single_offset(0)
+                contents |= initial_tier_files()
             self._disk.makedirs(directory)
             for name, data in contents.items():
                 file = self._disk.open(f"{directory}/{name}", create=True)

@@ -1,4 +1,4 @@
-"""Log recovery: finds a log's files, decides which of them can be trusted and rebuilds the rest.
+"""Log recovery: opens a log's segments from the start that `evidence.py` decides, finds their end and rebuilds the rest.
 
 After a clean shutdown the files are trusted, and sealed segments are not even read. Otherwise every batch is validated,
 starting with the segment of the recovery point. The log is truncated at the first batch that a crash has torn.
@@ -25,30 +25,21 @@ Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSe
 from __future__ import annotations
 
 import logging
-import threading
 from bisect import bisect_right
 from dataclasses import dataclass
 from itertools import groupby, pairwise
 from typing import TYPE_CHECKING
 
-from strandline_broker.log.checkpoints import (
-    CorruptCheckpoint,
-    encode_epochs,
-    read_epochs,
-)
-from strandline_broker.log.checksums import has_checksum
-from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.damage import DamagedRange, Expected, flipped_batch, scan_segment
 from strandline_broker.log.epoch_check import is_contradicted
 from strandline_broker.log.epochs import LeaderEpochs
+from strandline_broker.log.evidence import decide, read_evidence
 from strandline_broker.log.files import ClosedFile
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
     INDEX_SUFFIX,
-    LEADER_EPOCH_CHECKPOINT,
-    LOG_START_CHECKPOINT,
     LOG_SUFFIX,
     SEGMENT_SUFFIXES,
     SNAPSHOT_SUFFIX,
@@ -61,7 +52,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import ProducerState, load_producers
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
-from strandline_broker.log.start_offsets import read_local_start, read_tier
+from strandline_broker.log.small_files import EPOCHS, FileState
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 
 if TYPE_CHECKING:
@@ -69,8 +60,8 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.changes import FileChanges
     from strandline_broker.log.config import LogConfig
+    from strandline_broker.log.evidence import Decision, Evidence, LastRun
     from strandline_broker.log.files import FileCache
-    from strandline_broker.log.tier import LogTier
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
     from strandline_broker.wire.batch import BatchHeader
@@ -91,8 +82,6 @@ class RecoveryReport:
     truncated_bytes: int = 0
     removed_segments: int = 0
     reason: str = ""
-    earlier_epochs: tuple[tuple[int, int], ...] = ()
-    """All stored leader epochs, if they begin below both the log start and the first segment. See `Log.restore_tier`."""
 
     @property
     def lost_synced(self) -> bool:
@@ -107,8 +96,8 @@ class LoadedLog:
     segments: list[Segment]
     epochs: LeaderEpochs
     snapshots: list[int]
-    start_offset: int
-    tier: LogTier | None
+    evidence: Evidence
+    decision: Decision
     report: RecoveryReport
     names_dirty: bool
     """Whether the directory may have unsynced entries. The first sync makes them durable."""
@@ -122,9 +111,7 @@ def load_log(
     producers: ProducerState,
     *,
     now_ms: int,
-    clean: bool,
-    recovery_point: int,
-    start_offset: int,
+    last_run: LastRun,
     names_synced: bool,
 ) -> LoadedLog:
     """Open or create the log in `directory`, and load its producer state into `producers`.
@@ -133,8 +120,19 @@ def load_log(
     records are durable on return. Raises DiskError.
     """
     assert changes.is_inline, "recovery needs its file changes to complete immediately"
-    loader = _Loader(files, changes, directory, config, now_ms, RecoveryReport(clean, recovery_point))
-    return loader.load(producers, start_offset, names_synced=names_synced)
+    disk = files.disk
+    if not disk.exists(directory):
+        disk.makedirs(directory)
+    elif not (last_run.clean or names_synced):
+        # A killed process may have left unsynced directory entries, and recovery relies on them being durable.
+        disk.sync_dir(directory)
+    has_swapped = complete_swaps(files, directory)
+    evidence = read_evidence(disk, directory, last_run)
+    decision = decide(evidence)
+    for warning in decision.warnings:
+        logger.warning("%s: %s", directory, warning)
+    loader = _Loader(files, changes, directory, config, now_ms, evidence=evidence, decision=decision)
+    return loader.load(producers, names_changed=has_swapped, names_synced=names_synced)
 
 
 class _Loader:
@@ -145,7 +143,9 @@ class _Loader:
         directory: str,
         config: LogConfig,
         now_ms: int,
-        report: RecoveryReport,
+        *,
+        evidence: Evidence,
+        decision: Decision,
     ) -> None:
         self.changes = changes
         self.files = files
@@ -153,7 +153,9 @@ class _Loader:
         self.directory = directory
         self.config = config
         self.now_ms = now_ms
-        self.report = report
+        self.evidence = evidence
+        self.decision = decision
+        self.report = RecoveryReport(evidence.last_run.clean, evidence.last_run.recovery_point)
         self.segments: list[Segment] = []
         self.snapshots: list[int] = []
         self.names_changed = False
@@ -164,7 +166,7 @@ class _Loader:
         self.epoch_changes: list[tuple[int, int]] = []
         self.newest_batch = (-1, -1)
         """The leader epoch and the base offset of the batch that was validated last."""
-        self.start_offset = 0
+        self.start_offset = decision.bounds.local_start
         self.checked_from = LONG_MAX
         """Base offset of the first validated segment. Earlier segments are known to be synced."""
         self.transaction_indexes: set[int] = set()
@@ -172,20 +174,11 @@ class _Loader:
         self.first_unindexed = LONG_MAX
         """Base offset of the first segment that should have an offset index and has none."""
 
-    def load(self, producers: ProducerState, start_offset: int, *, names_synced: bool) -> LoadedLog:
-        is_new = not self.disk.exists(self.directory)
-        if is_new:
-            self.disk.makedirs(self.directory)
-        elif not (self.report.clean or names_synced):
-            # A killed process may have left unsynced directory entries, and recovery relies on them being durable.
-            self.disk.sync_dir(self.directory)
-        recorded_start = read_local_start(self.disk, self.directory, start_offset, clean=self.report.clean)
-        start_offset = max(start_offset, recorded_start or 0)
-        tier = read_tier(self.disk, self.directory, start_offset)
-        self.start_offset = start_offset = max(start_offset, tier.log_start if tier is not None else 0)
+    def load(self, producers: ProducerState, *, names_changed: bool, names_synced: bool) -> LoadedLog:
+        self.names_changed = names_changed
+        start_offset, lacks_start = self.start_offset, self.decision.lacks_first_segment
         self._list_files(start_offset)
-        is_new = is_new or not self.segments
-        lacks_start = self._lacks_start(is_recorded=recorded_start is not None)
+        is_new = not self.segments
         if lacks_start and self.report.recovery_point <= start_offset:
             # The segment with the log start is missing, so neither it nor any later segment was ever synced.
             self.report.reason = f"no segment contains the log start offset {start_offset}"
@@ -195,7 +188,6 @@ class _Loader:
             self._find_end()
             if lacks_start:
                 self._replace_missing_start(start_offset)
-            start_offset = max(start_offset, self.segments[0].base_offset)
         if self.segments and self.segments[-1].next_offset < start_offset:
             logger.warning(
                 "%s ends at %d, below its start %d; resetting the log to its start offset",
@@ -207,13 +199,11 @@ class _Loader:
         self._ensure_segment(start_offset)
         end_offset = self.segments[-1].next_offset
         self.report.end_offset = end_offset
-        epochs = self._load_epochs(tier.log_start if tier is not None else start_offset, end_offset)
+        epochs = self._load_epochs(end_offset)
         self._sync()
         if epochs.dirty:
             # The recovered records count as synced, so a later recovery may not scan their epochs again.
-            self.disk.write_atomic(
-                f"{self.directory}/{LEADER_EPOCH_CHECKPOINT}", encode_epochs(epochs.entries)
-            )
+            EPOCHS.write(self.disk, self.directory, epochs.entries)
             epochs.dirty = False
         # A snapshot above the recovery point may describe other batches than the recovered ones.
         known_end = end_offset if self.report.clean else min(end_offset, self.report.recovery_point)
@@ -239,7 +229,9 @@ class _Loader:
                 self.report.reason or "segments are missing",
             )
         names_dirty = not (self.report.clean or self.synced or names_synced)
-        return LoadedLog(self.segments, epochs, self.snapshots, start_offset, tier, self.report, names_dirty)
+        return LoadedLog(
+            self.segments, epochs, self.snapshots, self.evidence, self.decision, self.report, names_dirty
+        )
 
     def _segment(self, base_offset: int) -> Segment:
         return Segment(
@@ -252,15 +244,6 @@ class _Loader:
             segment.create()
             segment.update_roll_limits()
             self.segments.append(segment)
-
-    def _lacks_start(self, *, is_recorded: bool) -> bool:
-        """Return whether the log start is known and lies below the first segment. A start of 0 has no file."""
-        if not self.segments or self.segments[0].base_offset <= self.start_offset:
-            return False
-        return is_recorded or (
-            self.start_offset == 0 < self.report.recovery_point
-            and not self.disk.exists(f"{self.directory}/{LOG_START_CHECKPOINT}")
-        )
 
     def _replace_missing_start(self, start_offset: int) -> None:
         """Put a damaged segment in place of the oldest ones, which were synced and then removed from the volume.
@@ -282,7 +265,6 @@ class _Loader:
     def _list_files(self, start_offset: int) -> None:
         bases: list[int] = []
         indexes: list[tuple[int, str]] = []
-        self.names_changed = complete_swaps(self.files, self.directory) or self.names_changed
         for name in self.disk.listdir(self.directory):
             offset, suffix = split_name(name)
             if suffix == LOG_SUFFIX:
@@ -536,8 +518,11 @@ class _Loader:
             header.base_offset ^ next_offset
         ).bit_count() > 1 or header.next_offset <= self.report.recovery_point:
             return True
-        history = CompactionHistory(self.disk, self.directory, threading.Lock(), LONG_MAX)
-        return header.base_offset <= max(history.offsets.compacted_below, self.start_offset)
+        history = self.evidence.compaction
+        compacted_below = history.value.offsets.compacted_below if history.value is not None else 0
+        return history.state is FileState.DAMAGED or header.base_offset <= max(
+            compacted_below, self.start_offset
+        )
 
     def _note_epoch(self, header: BatchHeader) -> None:
         changes, epoch = self.epoch_changes, header.leader_epoch
@@ -547,26 +532,21 @@ class _Loader:
             changes.append((epoch, header.base_offset))
         self.newest_batch = (epoch, header.base_offset)
 
-    def _load_epochs(self, start_offset: int, end_offset: int) -> LeaderEpochs:
-        path = f"{self.directory}/{LEADER_EPOCH_CHECKPOINT}"
-        try:
-            epochs = LeaderEpochs(read_epochs(self.disk, path))
+    def _load_epochs(self, end_offset: int) -> LeaderEpochs:
+        stored = self.evidence.epochs
+        epochs = LeaderEpochs(stored.value or ())
+        if stored.value is not None:
             # The file has the epochs of all synced records, and the epoch in a batch has no checksum.
             known_end = self.report.recovery_point if epochs else 0
             changes = [change for change in self.epoch_changes if change[1] >= known_end]
-            is_checked = has_checksum(self.disk.read_bytes(path))
-        except (FileNotFoundError, CorruptCheckpoint) as error:
+        else:
             # The first sync of a log creates this file, so it may legitimately be missing before then.
-            if (
-                isinstance(error, CorruptCheckpoint)
-                or self.report.recovery_point > self.segments[0].base_offset
-            ):
-                logger.warning("%s: rebuilding the leader epochs: %s", self.directory, error)
-            epochs = LeaderEpochs()
-            changes, is_checked = self._scan_epochs(), True
+            if stored.exists or self.report.recovery_point > self.segments[0].base_offset:
+                logger.warning("%s: %s", self.directory, EPOCHS.describe_loss(stored))
+            changes = self._scan_epochs()
         epochs.truncate_from_end(end_offset)
         _add_epochs(epochs, changes)
-        if not is_checked and is_contradicted(epochs, self.segments, self.start_offset):
+        if stored.state is FileState.UNCHECKED and is_contradicted(epochs, self.segments, self.start_offset):
             logger.warning("%s: rebuilding the leader epochs, which contradict the batches", self.directory)
             changes = self._scan_epochs()
             # The epochs of offloaded records stay, as far as they precede those on the volume.
@@ -574,11 +554,7 @@ class _Loader:
             for epoch, offset in changes[:1]:
                 epochs.assign(epoch, offset)
             _add_epochs(epochs, changes)
-        first_offset = min(start_offset, self.segments[0].base_offset)
-        self.report.earlier_epochs = (
-            tuple(epochs.entries) if 0 <= epochs.entry_of(0)[1] < first_offset else ()
-        )
-        epochs.truncate_from_start(start_offset)
+        epochs.truncate_from_start(self.decision.epochs_start)
         return epochs
 
     def _scan_epochs(self) -> list[tuple[int, int]]:

@@ -1,98 +1,149 @@
-"""Checks the small files of an open log, and writes damaged ones again from the log's state in memory.
+"""The table of the small files in a partition's directory: how each is coded, and what applies without it.
 
-A file of an earlier version is written again too, which gives it a checksum. It is not reported as damaged.
+A log reads these files when it opens (`evidence.py`), and the scrub writes them again from memory (`small_file_scrub.py`).
+The fault tests damage every file in `SMALL_FILES`. docs/formats.md describes the contents.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from strandline_broker.log.checkpoints import encode_epochs, encode_partition_metadata
+from strandline_broker.log import append_times, checkpoints, compaction_history, names
 from strandline_broker.log.checksums import has_checksum, is_intact
-from strandline_broker.log.names import (
-    COMPACTION_HISTORY,
-    LEADER_EPOCH_CHECKPOINT,
-    LOG_START_CHECKPOINT,
-    PARTITION_METADATA,
-    SNAPSHOT_SUFFIX,
-    TIER_HOLDS,
-    TIER_LOG_START,
-    file_name,
-)
-from strandline_broker.log.producers import CorruptSnapshot, decode
 
 if TYPE_CHECKING:
-    from concurrent.futures import Executor
-    from uuid import UUID
+    from collections.abc import Callable
 
-    from strandline_broker.log.log import Log
+    from strandline_broker.seams.disk import Disk
 
-logger = logging.getLogger(__name__)
+T = TypeVar("T")
 
-_TEXT_FILES: Final = (
-    PARTITION_METADATA,
-    LEADER_EPOCH_CHECKPOINT,
-    LOG_START_CHECKPOINT,
-    TIER_LOG_START,
-    TIER_HOLDS,
-    COMPACTION_HISTORY,
+
+class FileState(Enum):
+    """The result of reading a small file."""
+
+    INTACT = auto()
+    CORRECTED = auto()
+    """The file has one flipped bit, which its checksum has corrected."""
+    UNCHECKED = auto()
+    """An earlier version wrote the file without a checksum, so its value may be wrong."""
+    DAMAGED = auto()
+    MISSING = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Reading(Generic[T]):
+    """A small file as it was found. `value` is None if the file is damaged or missing, and `error` describes damage."""
+
+    state: FileState
+    value: T | None = None
+    error: str = ""
+
+    @property
+    def exists(self) -> bool:
+        """Whether there is a file, in any state."""
+        return self.state is not FileState.MISSING
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class SmallFile(Generic[T]):
+    """One row of the table. The two rules are worded for the broker's log."""
+
+    name: str
+    encode: Callable[[T], bytes]
+    decode: Callable[[bytes], T]
+    """Raises ValueError."""
+    if_damaged: str
+    if_missing: str
+    """Applies only if other evidence shows that the file has existed, because a new log has few of these files."""
+    is_hint: bool = False
+    """A hint is binary and is never synced, so a crash can damage it. It never keeps a log from opening."""
+
+    def read(self, disk: Disk, directory: str) -> Reading[T]:
+        """Read and decode the file. Blocks. Raises DiskError."""
+        try:
+            data = disk.read_bytes(f"{directory}/{self.name}")
+            value = self.decode(data)
+        except FileNotFoundError:
+            return Reading(FileState.MISSING)
+        except (ValueError, OSError) as error:
+            if isinstance(error, OSError) and not self.is_hint:
+                raise
+            return Reading(FileState.DAMAGED, error=str(error))
+        if self.is_hint or is_intact(data):
+            return Reading(FileState.INTACT, value)
+        return Reading(FileState.CORRECTED if has_checksum(data) else FileState.UNCHECKED, value)
+
+    def write(self, disk: Disk, directory: str, value: T) -> None:
+        """Replace the file atomically and durably. Blocks. Raises DiskError."""
+        disk.write_atomic(f"{directory}/{self.name}", self.encode(value))
+
+    def describe_loss(self, reading: Reading[T]) -> str:
+        """Return a log message for a damaged or missing file, with the rule that applies."""
+        if reading.exists:
+            return f"{self.name} is damaged ({reading.error}); {self.if_damaged}"
+        return f"{self.name} is missing; {self.if_missing}"
+
+
+TOPIC_ID: Final = SmallFile(
+    names.PARTITION_METADATA,
+    checkpoints.encode_partition_metadata,
+    checkpoints.decode_partition_metadata,
+    if_damaged="the log is not opened",
+    if_missing="the log is not served if it has records",
+)
+EPOCHS: Final[SmallFile[list[tuple[int, int]]]] = SmallFile(
+    names.LEADER_EPOCH_CHECKPOINT,
+    checkpoints.encode_epochs,
+    checkpoints.decode_epochs,
+    if_damaged="the leader epochs are rebuilt from the batches",
+    if_missing="the leader epochs are rebuilt from the batches",
+)
+LOCAL_START: Final = SmallFile(
+    names.LOG_START_CHECKPOINT,
+    checkpoints.encode_single_offset,
+    checkpoints.decode_single_offset,
+    if_damaged="the shared checkpoint or the first segment gives the offset",
+    if_missing="the shared checkpoint gives the offset",
+)
+TIER_START: Final = SmallFile(
+    names.TIER_LOG_START,
+    checkpoints.encode_single_offset,
+    checkpoints.decode_single_offset,
+    if_damaged="the log start is 0 until the leader or the manifest supplies it",
+    if_missing="the log start is 0 until the leader or the manifest supplies it",
+)
+HOLDS: Final = SmallFile(
+    names.TIER_HOLDS,
+    checkpoints.encode_holds,
+    checkpoints.decode_holds,
+    if_damaged="all local records are held until the leader releases them",
+    if_missing="all local records are held until the leader releases them",
+)
+COMPACTION: Final = SmallFile(
+    names.COMPACTION_HISTORY,
+    compaction_history.encode_history,
+    compaction_history.decode_history,
+    if_damaged="the whole log counts as compacted",
+    if_missing="the log counts as compacted up to the cleaner's checkpoint",
+)
+TIMES: Final = SmallFile(
+    names.APPEND_TIMES,
+    append_times.encode_times,
+    append_times.decode_times,
+    if_damaged="the age of the records is unknown",
+    if_missing="the age of the records is unknown",
+    is_hint=True,
 )
 
-
-async def check_small_files(log: Log, topic_id: UUID, executor: Executor) -> None:
-    """Verify the text files and the producer snapshots of a log, and repair them. Raises OSError, KafkaError."""
-    snapshots = {file_name(offset, SNAPSHOT_SUFFIX): offset for offset in log.snapshots}
-    await log.wait_for_changes()  # a snapshot is not written atomically
-    sync_round = log.sync_round
-    found = await asyncio.get_running_loop().run_in_executor(
-        executor, _find_unverified, log, [*_TEXT_FILES, *snapshots]
-    )
-    if log.failed or log.staged or log.sync_round != sync_round:
-        return
-    for name, is_damaged in found.items():
-        if name not in snapshots:
-            _rewrite(log, name, topic_id)
-        elif not log.replace_snapshot(snapshots[name]):
-            continue
-        if is_damaged:
-            log.watcher.repaired(log, f"the file {name}")
-
-
-def _find_unverified(log: Log, names: list[str]) -> dict[str, bool]:
-    """Return the files that match no checksum, and whether each is damaged or merely has none. Blocks."""
-    found = {}
-    for name in names:
-        try:
-            data = log.disk.read_bytes(f"{log.directory}/{name}")
-            if name.endswith(SNAPSHOT_SUFFIX):
-                decode(data)
-            elif not is_intact(data) and data != encode_epochs(()):
-                found[name] = has_checksum(data)
-        except FileNotFoundError:
-            pass
-        except CorruptSnapshot:
-            found[name] = True
-    return found
-
-
-def _rewrite(log: Log, name: str, topic_id: UUID) -> None:
-    def warn(error: OSError) -> None:
-        logger.warning("%s: cannot write %s again: %s", log.directory, name, error)
-
-    if name == LEADER_EPOCH_CHECKPOINT:
-        log.epochs.dirty = True
-        log.sync_soon()
-    elif name == COMPACTION_HISTORY:
-        log.changes.add(log.compaction.store, failed=warn, background=True)
-    elif name == PARTITION_METADATA:
-        write = partial(log.disk.write_atomic, f"{log.directory}/{name}", encode_partition_metadata(topic_id))
-        log.changes.add(write, failed=warn, background=True)
-    elif name == TIER_LOG_START and log.tier is not None:
-        log.changes.add(log.tier.store_again, failed=warn, background=True)
-    elif name == TIER_HOLDS and log.tier is not None:
-        log.changes.add(log.tier.store_holds, failed=warn, background=True)
-    elif name == LOG_START_CHECKPOINT:
-        log.store_start_again()
+SMALL_FILES: Final[tuple[SmallFile[Any], ...]] = (
+    TOPIC_ID,
+    EPOCHS,
+    LOCAL_START,
+    TIER_START,
+    HOLDS,
+    COMPACTION,
+    TIMES,
+)

@@ -582,7 +582,6 @@ class ReplicaManager:
             if self._is_uploaded(name, config):
                 # After a failure, `_apply` retries and logs the error.
                 with suppress(KafkaError), log.changes.inline():
-                    log.restore_tier()
                     log.start_tiering()
             return _Opened(topic, index, late, log)
 

@@ -7,7 +7,6 @@ error instead of a wrong log start offset or OFFSET_OUT_OF_RANGE. A follower rel
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -17,12 +16,10 @@ from strandline_broker.wire.fetch import TierUpdate
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from strandline_broker.log.boundaries import LogTier
     from strandline_broker.log.log import Log
-    from strandline_broker.log.tier import LogTier
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.fetch import DeletionGuard, TierStart
-
-logger = logging.getLogger(__name__)
 
 
 class Renewal(NamedTuple):
@@ -159,7 +156,7 @@ class PartitionTier:
     def learn(self, update: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
         uploaded_end = update.tiered_through
-        self._apply_guard(update.guard)
+        self._log.boundaries.set_guard(update.guard)
         if not self._log.config.compact:
             self._bounds.raise_tiered_through(update.tiered_through)
         elif update.ages:
@@ -272,17 +269,8 @@ class PartitionTier:
 
     def _set_guard(self, guard: DeletionGuard) -> None:
         if guard != self.guard:
-            self._apply_guard(guard)
+            self._log.boundaries.set_guard(guard)
             self._moved()
-
-    def _apply_guard(self, guard: DeletionGuard) -> None:
-        bounds, former = self._bounds, self.guard
-        bounds.set_guard(guard, self._log.start_offset)
-        if guard.holds != former.holds:
-            self._log.changes.add(bounds.store_holds, failed=self._warn_of_unstored_holds, background=True)
-
-    def _warn_of_unstored_holds(self, error: OSError) -> None:
-        logger.error("%s: cannot store the holds, so a restart forgets them: %s", self._log.directory, error)
 
     def lacks_held_records(self, broker_id: int, in_sync_followers: Iterable[int]) -> bool:
         """On the leader, return whether a follower lacks records that the bucket has lost and an in-sync replica has.

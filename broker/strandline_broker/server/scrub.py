@@ -15,7 +15,7 @@ from strandline_broker.coordinator.producer_ids import RESERVE_FILE
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import ChecksumError, has_checksum, is_intact, verified, with_checksum
-from strandline_broker.log.small_files import check_small_files
+from strandline_broker.log.small_file_scrub import check_small_files
 from strandline_broker.log.verify import SeenTransactions, check_segment
 from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.former_copies import GIVEN_UP_FILE

@@ -98,10 +98,12 @@ class BucketRepair:
             del self.damage[name]
             self.review_soon()
 
-    def drop_inherited_holds(self) -> None:
-        """Stop holding the previous leader's ranges, because their objects have been checked."""
-        if self._inherited_holds:
-            self._inherited_holds = ()
+    def drop_inherited_holds(self, checked: range) -> None:
+        """Stop holding the beginning of the inherited ranges that start in `checked`, whose objects were verified."""
+        holds = [(checked.stop if start in checked else start, end) for start, end in self._inherited_holds]
+        remaining = tuple((start, end) for start, end in holds if start < end)
+        if remaining != self._inherited_holds:
+            self._inherited_holds = remaining
             self._publish_holds()
 
     def _describe(self, damage: Damage) -> str:

@@ -198,15 +198,9 @@ class BucketScrub:
     async def _check_objects(self) -> None:
         archiver, tier = self._archiver, self._archiver.tier
         try:
-            if suspects := list(self._suspects):
-                found = [
-                    item for records in suspects for item in await self._check_range(*records, in_full=True)
-                ]
-                await self._report(found)
-                for records in suspects:
-                    del self._suspects[records]
-                if not archiver.has_ended:
-                    self._repair.drop_inherited_holds()
+            for records in list(self._suspects):
+                await self._check_suspect(*records)
+                del self._suspects[records]
             if tier.wanted_check and not archiver.has_ended:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
         except ObjectStoreError as error:
@@ -232,13 +226,23 @@ class BucketScrub:
         if archiver.tier.wanted_check == end:
             self._retry_at = archiver.clock.monotonic() + RETRY_S
 
-    async def _check_range(self, start: int, end: int, *, in_full: bool) -> list[tuple[Name, Part, str]]:
-        manifest = self._archiver.state.published
+    async def _check_suspect(self, start: int, end: int) -> None:
+        """Read the objects of a range in full. Raises ObjectStoreError.
+
+        A hold on the range shrinks with each object, because it covers the whole volume if `tier-holds` was lost.
+        """
+        archiver = self._archiver
+        manifest = archiver.state.published
         assert manifest is not None
-        checked = self._check_parts(manifest, start, end, in_full=in_full)
-        return [
-            (listed_in, part, problem) async for listed_in, part, problem in checked if problem is not None
-        ]
+        unusable: list[tuple[Name, Part, str]] = []
+        async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=True):
+            if problem is not None:
+                unusable.append((listed_in, part, problem))
+            elif not (unusable or archiver.has_ended):
+                self._repair.drop_inherited_holds(range(start, part.end_offset))
+        await self._report(unusable)
+        if not archiver.has_ended:
+            self._repair.drop_inherited_holds(range(start, end))
 
     async def _check_parts(
         self, manifest: Manifest, start: int, end: int, *, in_full: bool

@@ -20,6 +20,7 @@ from tests.harness.trio import TOPIC, states, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.checksums import is_intact
+from strandline_broker.log.small_files import SMALL_FILES
 from strandline_broker.problems import Tier
 from strandline_broker.replica import former_copies
 from strandline_broker.wire.apis import ApiKey
@@ -74,15 +75,10 @@ KINDS = {
     ".timeindex",
     ".txnindex",
     ".snapshot",
-    "leader-epoch-checkpoint",
-    "partition.metadata",
-    "log-start-offset",
-    "tier-log-start",
-    "append-times",
-    "compaction-history",
+    *(file.name for file in SMALL_FILES),
 }
 AFTER_CLEAN_STOP = {"clean-stop.json", ".kafka_cleanshutdown"}
-WITH_OWN_CHECKSUM = {"cluster-state.json", "append-times", ".snapshot"}
+WITH_OWN_CHECKSUM = {"cluster-state.json", ".snapshot"}
 """These files are dropped if they are damaged, because their content can be derived again."""
 LOG_START = 3
 

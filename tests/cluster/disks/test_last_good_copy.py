@@ -47,7 +47,9 @@ async def reassign(three, target):
     await ask(three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
 
 
-@pytest.mark.parametrize("event", ["election", "restart", "flipped file", "truncated file"])
+@pytest.mark.parametrize(
+    "event", ["election", "restart", "flipped file", "truncated file", "no tier-holds", "no tier-log-start"]
+)
 def test_a_hold_survives(tmp_path, event):
     async def scenario():
         bucket = MemoryStore()
@@ -62,6 +64,9 @@ def test_a_hold_survives(tmp_path, event):
             for path, inode in files(three, holder).items():
                 if path.endswith("tier-holds") and event.endswith("file"):
                     inode.flip(4) if event == "flipped file" else inode.truncate(4)
+            for broker_id in restarted if event.startswith("no ") else ():
+                if broker_id == holder or event == "no tier-log-start":
+                    three.made.disk(broker_id).remove(f"{TOPIC}-0/{event.removeprefix('no ')}")
             await asyncio.gather(*(three.start(n, tiering_scrub_interval_ms="3600000") for n in restarted))
             await until(lambda: three.partition(holder) is not None)
             for _ in range(50):

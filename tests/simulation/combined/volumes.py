@@ -21,6 +21,7 @@ from tests.simulation.schedule import BROKERS, Step
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.small_files import SMALL_FILES
 from strandline_broker.problems import Kind, Problems, Tier
 from strandline_broker.wire.batch import (
     HEADER_SIZE,
@@ -46,12 +47,7 @@ PARTITION_FILES = (
     ".timeindex",
     ".txnindex",
     ".snapshot",
-    "leader-epoch-checkpoint",
-    "partition.metadata",
-    "log-start-offset",
-    "tier-log-start",
-    "append-times",
-    "compaction-history",
+    *(file.name for file in SMALL_FILES),
 )
 BROKER_FILES = (
     "meta.json",

@@ -65,7 +65,7 @@ class TestManager:
         logs.create(
             [NewLog("there", 0, T1, tiered=False), *(NewLog("new", i, T2, tiered=True) for i in range(9))]
         )
-        assert len(disk.synced) == 9 * 3, "each file once, and none of the log that was there"
+        assert len(disk.synced) == 9 * 4, "each file once, and none of the log that was there"
         disk.synced.clear()
         for index in range(9):
             log = logs.open_or_create("new", index, T2, LogConfig())

@@ -1,0 +1,216 @@
+"""Decides where a log starts and which of its records are held, from the evidence in its directory (design section 6.7).
+
+A log opens in three stages. `read_evidence` reads the small files and the segments' names, `decide` is a pure function of
+them, and `recovery.py` and `Boundaries` apply the decision.
+
+A start offset that is too high deletes records on every replica, and a forgotten hold may delete their last copy. In doubt,
+a start offset therefore errs low and a hold errs wide. Deleted records may then reappear until the leader or the manifest
+raises the offset again, but no record is lost.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.names import LOG_SUFFIX, split_name
+from strandline_broker.log.small_files import (
+    COMPACTION,
+    EPOCHS,
+    HOLDS,
+    LOCAL_START,
+    TIER_START,
+    TIMES,
+    FileState,
+)
+
+if TYPE_CHECKING:
+    from strandline_broker.log.append_times import StoredTimes
+    from strandline_broker.log.checkpoints import Holds
+    from strandline_broker.log.compaction_history import StoredHistory
+    from strandline_broker.log.small_files import Reading
+    from strandline_broker.seams.disk import Disk
+
+
+class Bounds(NamedTuple):
+    """The durable boundaries of a log. `boundaries.py` has a diagram."""
+
+    local_start: int
+    tier_start: int | None = None
+    """The log start across both tiers, or None if the log is not tiered."""
+    holds: Holds = ()
+
+
+class LastRun(NamedTuple):
+    """What the broker knows about a log apart from the log's directory."""
+
+    clean: bool
+    """Whether the log was closed cleanly. Otherwise the two checkpointed offsets may lag."""
+    recovery_point: int
+    checkpointed_start: int
+    in_memory: Bounds | None = None
+    """The boundaries that this process has used, if it is reopening a failed log."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """Everything that is read before a log's segments are opened."""
+
+    last_run: LastRun
+    segment_bases: tuple[int, ...]
+    """The base offsets of the segment files, in ascending order."""
+    local_start: Reading[int]
+    tier_start: Reading[int]
+    holds: Reading[Holds]
+    epochs: Reading[list[tuple[int, int]]]
+    compaction: Reading[StoredHistory]
+    times: Reading[StoredTimes]
+
+    @property
+    def first_epoch_start(self) -> int | None:
+        """Where the stored leader epochs begin. They are truncated to the log start soon after it moves."""
+        return self.epochs.value[0][1] if self.epochs.value else None
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """How a log opens."""
+
+    bounds: Bounds
+    lacks_first_segment: bool
+    """Whether the local start lies below every segment file."""
+    may_have_offloaded: bool
+    """Whether the log counts as untiered, although weak evidence suggests that earlier records are in the bucket."""
+    warnings: tuple[str, ...]
+    """One message for each file that is lost or contradicted."""
+
+    @property
+    def epochs_start(self) -> int:
+        """The offset below which leader epochs are no longer needed."""
+        if self.bounds.tier_start is not None:
+            return self.bounds.tier_start
+        return 0 if self.may_have_offloaded else self.bounds.local_start
+
+
+def read_evidence(disk: Disk, directory: str, last_run: LastRun) -> Evidence:
+    """Read a log's directory without changing it. Blocks. Raises DiskError."""
+    bases = [offset for offset, suffix in map(split_name, disk.listdir(directory)) if suffix == LOG_SUFFIX]
+    return Evidence(
+        last_run,
+        tuple(sorted(bases)),
+        local_start=LOCAL_START.read(disk, directory),
+        tier_start=TIER_START.read(disk, directory),
+        holds=HOLDS.read(disk, directory),
+        epochs=EPOCHS.read(disk, directory),
+        compaction=COMPACTION.read(disk, directory),
+        times=TIMES.read(disk, directory),
+    )
+
+
+def decide(evidence: Evidence) -> Decision:
+    """Return the boundaries that the evidence supports."""
+    recorded_start = _recorded_local_start(evidence)
+    local_start = _local_start(evidence, recorded_start)
+    tier_start = _tier_start(evidence, local_start)
+    local_start = max(local_start, tier_start or 0)
+
+    first_base = evidence.segment_bases[0] if evidence.segment_bases else local_start
+    # A log that starts at 0 has no `log-start-offset`.
+    starts_at_zero = local_start == 0 < evidence.last_run.recovery_point and not evidence.local_start.exists
+    if recorded_start is None and not starts_at_zero:
+        local_start = max(local_start, first_base)
+
+    holds = _holds(evidence, local_start) if tier_start is not None else ()
+    bounds = Bounds(local_start, tier_start, holds)
+    return Decision(
+        bounds,
+        lacks_first_segment=local_start < first_base,
+        may_have_offloaded=tier_start is None and _has_epochs_below(evidence, min(local_start, first_base)),
+        warnings=_warnings(evidence, bounds),
+    )
+
+
+def _recorded_local_start(evidence: Evidence) -> int | None:
+    """Return the offset in `log-start-offset`, or None if the file is lost or other files contradict it."""
+    offset, checkpointed = evidence.local_start.value, evidence.last_run.checkpointed_start
+    if offset is None or evidence.local_start.state is not FileState.UNCHECKED or offset <= checkpointed:
+        return offset
+    if offset in evidence.segment_bases or offset == evidence.first_epoch_start:
+        return offset
+    return None if evidence.last_run.clean or _differ_in_one_bit(offset, checkpointed) else offset
+
+
+def _local_start(evidence: Evidence, recorded_start: int | None) -> int:
+    """Choose between the log's own file and the broker's shared checkpoint, which is written later."""
+    last_run = evidence.last_run
+    if last_run.in_memory is not None:
+        return max(recorded_start or 0, last_run.in_memory.local_start)
+    if recorded_start is not None and not last_run.clean and recorded_start in evidence.segment_bases:
+        return recorded_start  # the log may have been reset to a lower offset since the checkpoint
+    return max(recorded_start or 0, last_run.checkpointed_start)
+
+
+def _tier_start(evidence: Evidence, local_start: int) -> int | None:
+    """Return the log start across both tiers, or None if nothing shows that the log is tiered."""
+    offset, in_memory = evidence.tier_start.value, evidence.last_run.in_memory
+    if offset is not None and evidence.tier_start.state is FileState.UNCHECKED:
+        epoch_start = evidence.first_epoch_start
+        offset = min(offset, epoch_start if epoch_start is not None else local_start)
+    if in_memory is not None and in_memory.tier_start is not None:
+        return max(offset or 0, in_memory.tier_start)
+    if offset is not None:
+        return offset
+    # The first leader epoch cannot replace the offset, because the epochs may have been rebuilt from the local batches.
+    has_uploaded = evidence.times.value is not None and evidence.times.value.uploaded_end > 0
+    return 0 if evidence.tier_start.exists or evidence.holds.exists or has_uploaded else None
+
+
+def _holds(evidence: Evidence, local_start: int) -> Holds:
+    """Return the holds of a tiered log."""
+    if evidence.last_run.in_memory is not None:
+        return evidence.last_run.in_memory.holds
+    if evidence.holds.value is not None:
+        return evidence.holds.value
+    if not evidence.holds.exists and evidence.tier_start.state is FileState.UNCHECKED:
+        return ()  # the versions without checksums had no holds
+    return ((local_start, LONG_MAX),)
+
+
+def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
+    """Return whether the log has kept the epochs of records below `offset`, as only a tiered log does.
+
+    A crash leaves such epochs in an untiered log too. They then count only in the log of a version without checksums, which
+    may have no other evidence of tiering.
+    """
+    if not evidence.last_run.clean and evidence.epochs.state is not FileState.UNCHECKED:
+        return False
+    return evidence.first_epoch_start is not None and evidence.first_epoch_start < offset
+
+
+def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
+    warnings = []
+    for file, reading, offset, must_exist in (
+        (
+            LOCAL_START,
+            evidence.local_start,
+            bounds.local_start,
+            bounds.local_start > (bounds.tier_start or 0),
+        ),
+        (TIER_START, evidence.tier_start, bounds.tier_start or 0, bounds.tier_start is not None),
+    ):
+        if reading.value is None and (reading.exists or must_exist):
+            warnings.append(file.describe_loss(reading))
+        elif reading.value is not None and reading.value > offset:
+            warnings.append(
+                f"no other file confirms the offset {reading.value} in {file.name}; using {offset}"
+            )
+    if bounds.holds and evidence.holds.value is None:
+        warnings.append(HOLDS.describe_loss(evidence.holds))
+    if evidence.compaction.state is FileState.DAMAGED:
+        warnings.append(COMPACTION.describe_loss(evidence.compaction))
+    return tuple(warnings)
+
+
+def _differ_in_one_bit(first: int, second: int) -> bool:
+    return (int.from_bytes(b"%d" % first) ^ int.from_bytes(b"%d" % second)).bit_count() == 1
