@@ -73,9 +73,8 @@ class SimulatedMachines:
         self._loop = loop
         self.clock = SimClock(loop)
         self.network = SimNetwork(loop, random.Random(0))
-        self.store: ClusterStore = MemoryStore(
-            StoreServer(random.Random(0), now_ms=self.clock.now_ms, time=loop.time)
-        )
+        self.server = StoreServer(random.Random(0), now_ms=self.clock.now_ms, time=loop.time)
+        self.store: ClusterStore = MemoryStore(self.server)
         self.disks: dict[int, SimDisk] = {}
         """Volumes by broker id. Remove an entry to wipe that volume."""
 

@@ -209,11 +209,11 @@ class MemoryStore:
         check_kind(kind)
         if not (version.isascii() and version.isdigit()):
             raise Gone(f"{version!r} is no version of this store")
-        position = int(version)
+        position, restores = int(version), self._server.restores
         watcher = _Watcher(kind)
         self._watchers[watcher] = None
         try:
-            while not self._closed:
+            while not self._closed and restores == self._server.restores:
                 watcher.wake.clear()
                 changes = self._server.changes_after(kind, position)
                 for change in changes:

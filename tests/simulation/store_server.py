@@ -41,6 +41,13 @@ class Change(NamedTuple):
     body: bytes
 
 
+class Snapshot(NamedTuple):
+    """A backup of the store: its version, and the JSON of each object by kind and name."""
+
+    version: int
+    objects: dict[str, dict[str, bytes]]
+
+
 class StoreServer:
     """The objects and their history. Every method is one atomic step, so the store is linearizable.
 
@@ -70,6 +77,23 @@ class StoreServer:
         """Called with the kind after every write."""
         self.on_change: Callable[[str, Object | None, Object | None], None] | None = None
         self.writes = 0
+        self.restores = 0
+        """Number of restores. Each one ends all watches."""
+
+    def snapshot(self) -> Snapshot:
+        """Return a consistent backup, as `etcdctl snapshot save` does."""
+        return Snapshot(self._version, {kind: dict(objects) for kind, objects in self._objects.items()})
+
+    def restore(self, snapshot: Snapshot, *, bump: bool = False) -> None:
+        """Replace everything with a backup. Without `bump`, the store issues the versions after the backup again."""
+        self._version = self._version + 1_000_000 if bump else snapshot.version
+        self._objects = {kind: dict(snapshot.objects.get(kind, {})) for kind in KINDS}
+        self._changes = {kind: deque() for kind in KINDS}
+        self._floors = dict.fromkeys(KINDS, self._version)
+        self.restores += 1
+        for wake in list(self.wakers):
+            for kind in KINDS:
+                wake(kind)
 
     def get(self, kind: str, name: str) -> Object:
         """See `ClusterStore.get`."""
