@@ -1,12 +1,12 @@
 # One image for the broker, the operator and the command line. It contains no pip and no compiler.
-FROM python:3.13-slim AS build
+FROM python:3.13 AS build
 WORKDIR /src
 # The dependencies have their own layer, so a change of the source does not download them again.
 COPY requirements.lock ./
 RUN python -m venv --without-pip /opt/strandline \
     && pip --python /opt/strandline/bin/python install --no-cache-dir --only-binary :all: --require-hashes \
         --requirement requirements.lock
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY cli cli
 COPY operator operator
 COPY broker broker
@@ -14,7 +14,7 @@ COPY cluster cluster
 COPY tiered tiered
 COPY crds crds
 # With --no-index, the build fails if pyproject.toml needs a package that the lock file lacks. Run `make lock` then.
-RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
+RUN pip wheel --verbose --no-cache-dir --no-deps --wheel-dir /wheels . \
     && pip --python /opt/strandline/bin/python install --quiet --no-cache-dir --no-index /wheels/*.whl
 
 FROM python:3.13-slim
@@ -29,6 +29,9 @@ RUN pip="$(python -B -c 'import pip; print(*pip.__path__)')" \
     && useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin strandline \
     && install -d -o 10001 -g 10001 /var/lib/strandline
 COPY --from=build /opt/strandline /opt/strandline
+# A failed compilation yields a pure wheel, which must not reach production.
+RUN /opt/strandline/bin/python -B -c \
+    'from strandline_broker.wire.scanner import IS_COMPILED; assert IS_COMPILED, "the record scanner is not compiled"'
 # PYTHONSAFEPATH: child processes must not import modules from the working directory, which is the data volume.
 # MALLOC_*: large buffers stay mapped, so they do not cause page faults each time they are reused.
 # STRANDLINE_DEV_HOST: Docker forwards published ports to the container's own address, not to its loopback address.

@@ -34,14 +34,21 @@ define install
 	@touch $@
 endef
 
-$(PRODUCT): pyproject.toml
+# The installation compiles the record scanner if it can, so it is repeated when the scanner changes.
+SCANNER := $(wildcard broker/strandline_broker/wire/scanner_*.p*)
+
+$(PRODUCT): pyproject.toml $(SCANNER)
 	$(call install)
 
-$(STAMP): pyproject.toml
+$(STAMP): pyproject.toml $(SCANNER)
 	$(call install,[dev])
 
 .PHONY: setup
 setup: $(STAMP) ## create .venv with everything that run, test and lint need
+
+.PHONY: scanner
+scanner: $(STAMP) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]
+	$(BIN)/python -m strandline_broker.wire.scanner_build
 
 .PHONY: run
 run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on localhost:9092-9094 with the topics of examples/; PORT=19092 OPTIONS="--flush Replicated"

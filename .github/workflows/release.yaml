@@ -1,4 +1,4 @@
-# Publishes the image (amd64 and arm64), the chart and the wheel when a tag such as v0.2.0 is pushed.
+# Publishes the image (amd64 and arm64), the chart and the wheels when a tag such as v0.2.0 is pushed.
 name: release
 on:
   push:
@@ -37,8 +37,26 @@ jobs:
           require charts/strandline/Chart.yaml "version: $version"
           require charts/strandline/Chart.yaml "appVersion: $version"
 
+  compiled-wheels:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: pipx run 'cibuildwheel~=3.0' --output-dir dist
+      - uses: actions/upload-artifact@v6
+        with:
+          name: wheels-${{ matrix.runner }}
+          path: dist/*.whl
+
   publish:
-    needs: [ci, nightly, versions]
+    needs: [ci, nightly, versions, compiled-wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
@@ -56,8 +74,16 @@ jobs:
             echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/strandline"
             echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
           } >> "$GITHUB_ENV"
-      - name: Build the wheel and the source distribution
-        run: pipx run build --outdir dist
+      - name: Build the pure wheel and the source distribution
+        # pip falls back to the pure wheel on a platform without a compiled one.
+        run: |
+          CC=false pipx run build --outdir dist
+          test -f "dist/strandline-$VERSION-py3-none-any.whl"
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: wheels-*
+          merge-multiple: true
+          path: dist
       - uses: azure/setup-helm@v4
       - name: Package the chart and the plain manifests
         # A fork's chart must name the fork's image.

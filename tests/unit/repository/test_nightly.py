@@ -5,7 +5,19 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-NOT_CHECKS = {"help", "run", "kind", "kind-down", "format", "docs", "manifests", "image", "lock", "clean"}
+NOT_CHECKS = {
+    "help",
+    "run",
+    "kind",
+    "kind-down",
+    "format",
+    "docs",
+    "manifests",
+    "image",
+    "lock",
+    "scanner",
+    "clean",
+}
 # A hosted runner is too noisy for benchmarks and has no lab. `e2e-kind` runs the same tests as `e2e-lab`.
 MANUAL = {"bench", "bench-kafka", "bench-partitions", "e2e-lab"}
 

@@ -1,0 +1,336 @@
+"""The record scanner: every loop of the broker that visits each record of a batch. Import it through `wire.scanner`.
+
+This is plain Python. The build also compiles it with Cython, which takes the C types from `scanner_source.pxd` and checks
+every index and every addition (ADR 18). Both forms must give the same results, so the code follows three rules:
+
+- No position is negative, because Python would count it from the end.
+- No integer exceeds 64 bits, not even in an intermediate result.
+- A method that the `.pxd` declares `nogil` uses no Python object, except to raise an error.
+
+A record consists of these fields. Each number is a zigzag varint, and a negative size means null.
+
+    size, attributes (one byte), timestamp delta, offset delta, key size, key, value size, value,
+    header count, and for each header: name size, name, value size, value
+
+Source: Kafka `DefaultRecord.readFrom`, `ByteUtils.readVarint`, `MemoryRecords.filterTo`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import nullcontext
+from hashlib import blake2b
+from types import SimpleNamespace
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import DecodeError, TooLargeError
+
+if TYPE_CHECKING:
+    import cython
+
+    from strandline_broker.wire.primitives import Buffer
+
+# The compiler resolves `cython.nogil` itself. The uncompiled form gets a stand-in, so that it runs without Cython.
+globals()["cython"] = SimpleNamespace(nogil=nullcontext())
+
+_INT64_MAX = 0x7FFFFFFFFFFFFFFF
+_INT64_MIN = -_INT64_MAX - 1
+_NO_TIMESTAMP = -1
+_DIGEST_BYTES = 32
+_EMPTY_DIGEST = blake2b(digest_size=_DIGEST_BYTES)
+
+
+def key_identity(key: bytes) -> bytes:
+    """Return the form of a key that the cleaner's offset map stores: a short key itself, or else a longer digest."""
+    if len(key) < _DIGEST_BYTES:
+        return key
+    digest = _EMPTY_DIGEST.copy()  # faster than the constructor
+    digest.update(key)
+    return digest.digest()
+
+
+def _wrapping_sum(left: int, right: int) -> int:
+    """Add two 64-bit integers as Java does, so that the broker sees the same timestamp as a consumer."""
+    if right > 0 and left > _INT64_MAX - right:
+        return (left + _INT64_MIN) + (right + _INT64_MIN)
+    if right < 0 and left < _INT64_MIN - right:
+        return (left - _INT64_MIN) + (right - _INT64_MIN)
+    return left + right
+
+
+class Scanner:
+    """One pass over the decompressed records of a batch. Every method raises DecodeError for a malformed record."""
+
+    def __init__(self, data: Buffer, start: int, end: int, count: int, base_timestamp: int) -> None:
+        """Prepare to read `count` records that fill `data[start:end]`."""
+        self._data = data
+        if start < 0 or start > end or end > len(self._data) or count < 0:
+            raise DecodeError(f"cannot read {count} records from position {start} to {end}")
+        self._end = end
+        self._base_timestamp = base_timestamp
+        self._position = start
+        self._headers_left = _INT64_MAX
+        self.remaining = count
+        """The number of records that are still to be read."""
+
+        # The current record. Its bytes are `data[_record_start:_record_end]`.
+        self._record_start = start
+        self._record_end = start
+        self._key_start = start
+        self.key_size = -1
+        self.offset_delta = -1
+        self.timestamp = _NO_TIMESTAMP
+
+        # The results. Each method names those that it sets.
+        self.min_timestamp = _INT64_MAX
+        """The smallest timestamp other than -1, which means that a record has none."""
+        self.max_timestamp = _NO_TIMESTAMP
+        self.max_timestamp_offset_delta = -1
+        """The offset delta of the first record that has `max_timestamp`."""
+        self.max_record_bytes = 0
+        """The largest size field of a record."""
+        self.keyless_count = 0
+        self.retained_count = 0
+        self.has_tombstones = False
+
+    # -- fields and records ------------------------------------------------------------------------------------------
+
+    def _read_byte(self) -> int:
+        position = self._position
+        if position >= self._record_end:
+            raise DecodeError("a record is truncated")
+        self._position = position + 1
+        return self._data[position]
+
+    def _read_varint(self) -> int:
+        """Read a 32-bit number."""
+        position = self._position
+        if position >= self._record_end:  # `_read_byte`, inlined for the uncompiled form
+            raise DecodeError("a record is truncated")
+        self._position = position + 1
+        first = self._data[position]
+        magnitude = first >> 1 if first < 0x80 else self._read_magnitude(first, 31)
+        return ~magnitude if first & 1 else magnitude
+
+    def _read_magnitude(self, first: int, bits: int) -> int:
+        """Read the rest of a varint that begins with the byte `first`. Return the `bits` bits above its sign bit."""
+        magnitude = (first & 0x7F) >> 1
+        shift = 6
+        while shift + 7 < bits:
+            byte = self._read_byte()
+            magnitude |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                return magnitude
+            shift += 7
+        byte = self._read_byte()
+        if byte >> (bits - shift):
+            raise DecodeError("a varint has too many bits")
+        return magnitude | byte << shift
+
+    def _read_through_key(self) -> None:
+        """Move to the next record, and read it up to the size of its value."""
+        self._record_start = self._record_end
+        self._position = self._record_end
+        self._record_end = self._end
+        if self._position == self._end:
+            raise DecodeError("the batch has fewer records than its header claims")
+        size = self._read_varint()
+        if size < 0 or size > self._end - self._position:
+            raise DecodeError("the size of a record is negative or exceeds the batch")
+        if size > self.max_record_bytes:
+            self.max_record_bytes = size
+        self._record_end = self._position + size
+        self._position += 1  # the attributes are unused
+        first = self._read_byte()
+        magnitude = first >> 1 if first < 0x80 else self._read_magnitude(first, 63)
+        self.timestamp = _wrapping_sum(self._base_timestamp, ~magnitude if first & 1 else magnitude)
+        self.offset_delta = self._read_varint()
+        self.key_size = self._read_varint()
+        self._key_start = self._position
+        if self.key_size > 0:
+            self._position += self.key_size
+        if self._position >= self._record_end:
+            raise DecodeError("a key exceeds its record")
+        self.remaining -= 1
+
+    def _skip_value(self) -> None:
+        """Skip a size and that many bytes. The next read or the end of the record reveals a size that is too large."""
+        size = self._read_varint()
+        if size > 0:
+            self._position += size
+
+    def _skip_headers(self, count: int) -> None:
+        if count < 0 or count > self._record_end - self._position:
+            raise DecodeError("the header count of a record is negative or exceeds the record")
+        if count > self._headers_left:
+            raise TooLargeError("the records of the batch have too many headers")
+        self._headers_left -= count
+        while count:
+            name_size = self._read_varint()
+            if name_size < 0:
+                raise DecodeError("a record header has no name")
+            self._position += name_size
+            self._skip_value()
+            count -= 1
+
+    def _check_end(self) -> None:
+        if self._record_end != self._end:
+            raise DecodeError("bytes follow the last record of the batch")
+
+    def advance(self) -> bool:
+        """Set `key_size`, `offset_delta` and `timestamp` from the next record. Return False after the last record."""
+        if not self.remaining:
+            return False
+        self._read_through_key()
+        return True
+
+    # -- validation and lookups --------------------------------------------------------------------------------------
+
+    def validate(self, last_offset_delta: int, max_headers: int, pause: Callable[[], int] | None) -> None:
+        """Check every field of every record, and that the offset deltas increase from 0 up to `last_offset_delta`.
+
+        Sets `min_timestamp`, `max_timestamp`, `max_record_bytes` and `keyless_count`. Raises TooLargeError if the records
+        have more than `max_headers` headers in total.
+
+        A thread passes `pause`. The scan then runs in steps without the GIL. It calls `pause` before each step, and the
+        result is the number of records in that step.
+        """
+        self._headers_left = max_headers
+        if pause is None:
+            self._validate(self.remaining, last_offset_delta)
+        else:
+            while self.remaining:
+                count = pause()
+                with cython.nogil:
+                    self._validate(count, last_offset_delta)
+        self._check_end()
+
+    def _validate(self, count: int, last_offset_delta: int) -> None:
+        stop = max(self.remaining - count, 0)
+        while self.remaining > stop:
+            previous_delta = self.offset_delta
+            self._read_through_key()
+            self._skip_value()
+            header_count = self._read_varint()
+            if header_count:
+                self._skip_headers(header_count)
+            if self._position != self._record_end:
+                raise DecodeError("the fields of a record do not match its size")
+            if self.offset_delta <= previous_delta or self.offset_delta > last_offset_delta:
+                raise DecodeError("the offset delta of a record is out of order")
+            if self.key_size < 0:
+                self.keyless_count += 1
+            if self.timestamp > self.max_timestamp:
+                self.max_timestamp = self.timestamp
+            if self.timestamp < self.min_timestamp and self.timestamp != _NO_TIMESTAMP:
+                self.min_timestamp = self.timestamp
+
+    def search(
+        self, timestamp: int, first_delta: int, end_delta: int, pause: Callable[[], int] | None
+    ) -> None:
+        """Read up to the first record at or after `timestamp` whose offset delta is in `[first_delta, end_delta)`.
+
+        Sets `max_timestamp` and `max_timestamp_offset_delta` from the records in that range that were read. They describe
+        the wanted record if it exists, and otherwise the newest record. See `validate` for `pause`.
+        """
+        if pause is None:
+            self._search(self.remaining, timestamp, first_delta, end_delta)
+        else:
+            while self.remaining:
+                count = pause()
+                with cython.nogil:
+                    self._search(count, timestamp, first_delta, end_delta)
+
+    def _search(self, count: int, timestamp: int, first_delta: int, end_delta: int) -> None:
+        stop = max(self.remaining - count, 0)
+        while self.remaining > stop:
+            self._read_through_key()
+            if self.offset_delta < first_delta or self.offset_delta >= end_delta:
+                continue
+            if self.timestamp > self.max_timestamp or self.max_timestamp_offset_delta < 0:
+                self.max_timestamp = self.timestamp
+                self.max_timestamp_offset_delta = self.offset_delta
+                if self.timestamp >= timestamp:
+                    self.remaining = 0
+
+    # -- compaction --------------------------------------------------------------------------------------------------
+    # `data` is the constructor's buffer again, as `bytes`, whose slices can be dictionary keys. `latest` is the offset map,
+    # which has the latest offset for each `key_identity`.
+
+    def index_keys(
+        self, data: bytes, latest: dict[bytes, int], max_keys: int, base_offset: int, start_offset: int
+    ) -> bool:
+        """Add the keys from `start_offset` on to `latest`. Stop at a record whose key does not fit, and return False."""
+        while self.remaining:
+            self._read_through_key()
+            offset = _wrapping_sum(base_offset, self.offset_delta)
+            if self.key_size >= 0 and offset >= start_offset:
+                key = key_identity(data[self._key_start : self._position])
+                if len(latest) >= max_keys and key not in latest:
+                    return False
+                latest[key] = offset
+        return True
+
+    def select(
+        self, data: bytes, latest: dict[bytes, int], base_offset: int, mapped_end: int, drop_tombstones: bool
+    ) -> bytes:
+        """Return the retained records. Below `mapped_end`, superseded records and records without a key are dropped.
+
+        Sets `keyless_count` from the dropped records, and `retained_count`, `has_tombstones` and `max_timestamp` from the
+        retained ones.
+        """
+        runs = []
+        run_start = self._record_end
+        while self.remaining:
+            self._read_through_key()
+            offset = _wrapping_sum(base_offset, self.offset_delta)
+            if offset >= mapped_end or self._retain(data, latest, offset, drop_tombstones):
+                self.retained_count += 1
+                if self.timestamp > self.max_timestamp:
+                    self.max_timestamp = self.timestamp
+            else:
+                if run_start < self._record_start:
+                    runs.append(data[run_start : self._record_start])
+                run_start = self._record_end
+        self._check_end()
+        runs.append(data[run_start : self._end])
+        return b"".join(runs)
+
+    def _retain(self, data: bytes, latest: dict[bytes, int], offset: int, drop_tombstones: bool) -> bool:
+        """Decide whether the current record stays, and count it."""
+        if self.key_size < 0:
+            self.keyless_count += 1
+            return False
+        latest_offset = latest.get(key_identity(data[self._key_start : self._position]), -1)
+        if latest_offset > offset:
+            return False
+        if self._read_varint() < 0:
+            if drop_tombstones:
+                return False
+            self.has_tombstones = True
+        return True
+
+    def rebase(self, data: bytes, base_timestamp: int) -> bytes:
+        """Return the records with timestamp deltas that are relative to `base_timestamp`, which must not be negative."""
+        records = bytearray()
+        while self.remaining:
+            self._read_through_key()
+            fields = bytearray(1)  # the attributes
+            _append_varint(fields, _wrapping_sum(self.timestamp, -base_timestamp))
+            _append_varint(fields, self.offset_delta)
+            _append_varint(fields, self.key_size)
+            _append_varint(records, len(fields) + self._record_end - self._key_start)
+            records += fields
+            records += data[self._key_start : self._record_end]
+        return bytes(records)
+
+
+def _append_varint(target: bytearray, number: int) -> None:
+    magnitude = ~number if number < 0 else number
+    byte = (magnitude & 0x3F) << 1 | (1 if number < 0 else 0)
+    magnitude >>= 6
+    while magnitude:
+        target.append(byte | 0x80)
+        byte = magnitude & 0x7F
+        magnitude >>= 7
+    target.append(byte)
