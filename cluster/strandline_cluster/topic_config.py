@@ -44,6 +44,7 @@ _MAX_PARTS = 4
 
 _HOUR_MS = 3_600_000
 _DAY_MS = 24 * _HOUR_MS
+_LARGEST_JAVA_ARRAY = (1 << 31) - 9
 _MIB = 1 << 20
 
 
@@ -381,6 +382,15 @@ TABLE = (
         "Longest time that a record of a compacted topic may wait for compaction.",
         broker_synonyms=("log.cleaner.max.compaction.lag.ms",),
         minimum=1,
+    ),
+    TopicConfig(
+        "max.decompressed.message.bytes",
+        ConfigType.INT,
+        str(_LARGEST_JAVA_ARRAY),
+        "Largest record that a producer may send in a compressed batch, measured after decompression.",
+        broker_synonyms=("max.decompressed.message.bytes",),
+        minimum=1,
+        maximum=_LARGEST_JAVA_ARRAY,
     ),
     TopicConfig(
         "max.message.bytes",

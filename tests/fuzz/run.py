@@ -61,10 +61,14 @@ def main() -> int:
         return 0
     from tests.fuzz.targets import TARGETS
 
+    from strandline_broker.wire.scanner import IS_COMPILED
+
     names = [target.name for target in TARGETS]
     unknown = set(arguments.targets) - set(names)
     if unknown:
         parser.error(f"no target {', '.join(sorted(unknown))}; there are {', '.join(names)}")
+    if not IS_COMPILED and "scanner" in (arguments.targets or names):
+        parser.error("the target `scanner` needs the compiled form; run `make scanner`")
     failed = [name for name in arguments.targets or names if not _run(name, arguments.seconds)]
     print(f"findings: {', '.join(failed) or 'none'}")  # noqa: T201 - what this program is for
     return 1 if failed else 0

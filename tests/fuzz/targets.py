@@ -6,12 +6,14 @@ from tests.fuzz.cluster_targets import CLUSTER_TARGETS
 from tests.fuzz.log_targets import LOG_TARGETS
 from tests.fuzz.mirror_targets import MIRROR_TARGETS
 from tests.fuzz.net_targets import NET_TARGETS
+from tests.fuzz.scanner_targets import SCANNER_TARGETS
 from tests.fuzz.segment_targets import SEGMENT_TARGETS
 from tests.fuzz.tiered_targets import TIERED_TARGETS
 from tests.fuzz.wire_targets import WIRE_TARGETS
 
 TARGETS = (
     *WIRE_TARGETS,
+    *SCANNER_TARGETS,
     *NET_TARGETS,
     *CLUSTER_TARGETS,
     *LOG_TARGETS,

@@ -35,6 +35,8 @@ from strandline_broker.wire.produce import new_result
 from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from strandline_broker.api.context import BrokerApi
     from strandline_broker.api.outcomes import Failures
     from strandline_broker.audit import Actor
@@ -209,8 +211,9 @@ class AppendMirroredHandler:
         while True:
             batches = mirrored.validate_batches(rest, request.expected_end, log.config)
             rest = rest[sum(header.size for header, _ in batches) :]
-            if batches and log.config.compact:
-                await in_thread(partial(mirrored.validate_records, batches, log.config))
+            unchecked: Sequence[mirrored.MirroredBatch] = batches if log.config.compact else ()
+            while unchecked:
+                unchecked = await in_thread(partial(mirrored.validate_records, unchecked, log.config))
                 _check_target(partition, request)
             self._write(append, partition, batches, is_last=not rest)
             if not rest:

@@ -41,7 +41,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.cleaner_records import (
-    Selection,
     empty_batch,
     index_keys,
     rewrite_batch,
@@ -479,7 +478,7 @@ class InlineWorker:
         new_horizon = job.delete_horizon_ms if needs_horizon else None
         if selection.kept == header.record_count and new_horizon is None:
             return batch, header.max_timestamp
-        return rewrite_batch(data, selection, header, new_horizon)
+        return rewrite_batch(selection, header, new_horizon)
 
     def _clean_marker(
         self,
@@ -500,9 +499,9 @@ class InlineWorker:
                 segment.index_for_transactions().add((aborted,))
         elif not header.has_delete_horizon and header.record_count:
             data, position, end = _records(source, chunk, start, header)
-            everything = Selection([(position, end)], header.record_count, tombstones=False, keyless=0)
+            everything = select_records({}, 0, data, position, end, header, drop_tombstones=False)
             result.records_kept += header.record_count
-            return rewrite_batch(data, everything, header, self._job.delete_horizon_ms)
+            return rewrite_batch(everything, header, self._job.delete_horizon_ms)
         elif not header.record_count or self._claim_removal(header, result):
             keep = keep or self._is_last_of_producer(header)
             if header.record_count:

@@ -12,6 +12,8 @@ from typing import Any
 from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES, Compression
 
 LONG_MAX = (1 << 63) - 1
+UNLIMITED_RECORD_BYTES = (1 << 31) - 9
+"""Kafka's default of `max.decompressed.message.bytes`, which is the size of the largest Java array."""
 _DAY_MS = 24 * 60 * 60 * 1000
 UNPACKED_BYTES_MIN = 32 << 20
 UNPACKED_PER_MESSAGE_BYTE = 16
@@ -45,6 +47,7 @@ class LogConfig:
     retention_ms: int = 7 * _DAY_MS
     retention_bytes: int = -1
     max_message_bytes: int = 1_048_588
+    max_decompressed_message_bytes: int = UNLIMITED_RECORD_BYTES
     message_timestamp_type: str = "CreateTime"
     message_timestamp_before_max_ms: int = LONG_MAX
     message_timestamp_after_max_ms: int = 3_600_000
@@ -66,8 +69,8 @@ class LogConfig:
     """The codec that batches must have on disk, or None to keep the producer's codec."""
     log_append_time: bool = field(init=False)
     """Whether the broker's clock sets the record timestamps."""
-    validates_records: bool = field(init=False)
-    """Whether every record of a batch must be validated, not just the batch header."""
+    restricts_records: bool = field(init=False)
+    """Whether a setting restricts keys, old timestamps or record sizes, so that no batch may be stored unread."""
     max_batch_records: int = field(init=False)
     """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
     roll_ms: int = field(init=False)
@@ -87,7 +90,8 @@ class LogConfig:
         object.__setattr__(self, "codec", _CODECS[self.compression_type])
         object.__setattr__(self, "log_append_time", self.message_timestamp_type == "LogAppendTime")
         finite = self.message_timestamp_before_max_ms != LONG_MAX
-        object.__setattr__(self, "validates_records", finite or "compact" in self.cleanup_policy)
+        limits_size = self.max_decompressed_message_bytes < UNLIMITED_RECORD_BYTES
+        object.__setattr__(self, "restricts_records", finite or limits_size or self.compact)
         records = max(BATCH_RECORDS_MIN, self.max_message_bytes // _BYTES_PER_RECORD)
         object.__setattr__(self, "max_batch_records", records)
         latest = self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX

@@ -1,8 +1,10 @@
 """Inspects the records inside batches without blocking the event loop.
 
-Inspection takes a microsecond or two per record, and a small batch may decompress to a large size. Small batches are
-inspected inline, and all others in a thread. There is one such thread per process, because the work holds the GIL. Its
-queue is unbounded, so callers must limit how much they submit.
+A small batch may decompress to a large size. Small batches are inspected inline, and all others in one thread per process.
+Decompression and the compiled scanner release the GIL there.
+
+The thread runs its jobs in order. A job is about one batch, and each connection waits for its job before it submits the
+next. Connections therefore take turns, and the queue is no longer than their number.
 """
 
 from __future__ import annotations
@@ -10,14 +12,16 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from strandline_broker.errors import TooLargeError
-from strandline_broker.wire.batch import iter_record_summaries
+from strandline_broker.log.config import LONG_MAX
+from strandline_broker.wire.batch import scan_batch
 from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES
+from strandline_broker.wire.scanner import IS_COMPILED
 
 if TYPE_CHECKING:
     from strandline_broker.wire.batch import BatchHeader
@@ -25,11 +29,16 @@ if TYPE_CHECKING:
 
 MAX_INLINE_RECORDS = 1_000
 MAX_INLINE_BYTES = 1 << 20
-"""Limits on the records and decompressed bytes that are inspected inline."""
-_RECORDS_PER_PAUSE = 256
+"""Limits on the records and decompressed bytes that are inspected inline. Each stands for a millisecond or a few."""
+COMPILED_SPEEDUP = 40
+"""The compiled scanner reads this many times as many records inline and between two pauses."""
+_SPEEDUP = COMPILED_SPEEDUP if IS_COMPILED else 1
+INLINE_RECORDS = MAX_INLINE_RECORDS * _SPEEDUP
+_RECORDS_PER_PAUSE = 256 * _SPEEDUP
 _PAUSE_S = 50e-6
 
-_Item = TypeVar("_Item")
+Pause = Callable[[], int] | None
+"""`pause` in a thread, and None on the event loop."""
 _Result = TypeVar("_Result")
 
 _executor = ThreadPoolExecutor(1, "batches")
@@ -60,7 +69,7 @@ def _run(job: _Job) -> object:
 async def in_thread(work: Callable[[], _Result]) -> _Result:
     """Run `work` in the inspection thread after all earlier jobs, and return its result or raise its exception.
 
-    If the caller is cancelled, the work stops at the next pause in `releasing_gil`.
+    If the caller is cancelled, the work stops at its next `pause`.
     """
     job = _Job(work)
     try:
@@ -71,15 +80,14 @@ async def in_thread(work: Callable[[], _Result]) -> _Result:
     return cast("_Result", result)
 
 
-def releasing_gil(items: Iterable[_Item]) -> Iterator[_Item]:
-    """Yield the items and release the GIL regularly. A busy thread would otherwise hold it for 5 ms at a time."""
+def pause() -> int:
+    """Stop a cancelled job, let the event loop run, and return how many records to scan before the next pause."""
     job = getattr(_current, "job", None)
-    for number, item in enumerate(items):
-        if not number % _RECORDS_PER_PAUSE:
-            if job is not None and job.cancelled:
-                raise _JobCancelled
-            time.sleep(_PAUSE_S)
-        yield item
+    if job is not None and job.cancelled:
+        raise _JobCancelled
+    if not IS_COMPILED:
+        time.sleep(_PAUSE_S)  # a busy thread would otherwise hold the GIL for 5 ms at a time
+    return _RECORDS_PER_PAUSE
 
 
 async def first_record(
@@ -89,11 +97,8 @@ async def first_record(
 
     `read` returns the whole batch and may run in any thread. Raises DecodeError and any exception of `read`.
     """
-    if header.is_log_append_time and header.record_count == header.last_offset_delta + 1:
-        if header.max_timestamp < timestamp_ms or header.last_offset < floor:
-            return None
-        return header.max_timestamp, max(header.base_offset, floor)
-    return await _inspect(header, partial(_first, read, timestamp_ms, floor))
+    record = await _search(header, read, timestamp_ms, floor, header.next_offset)
+    return record if record is not None and record[0] >= timestamp_ms else None
 
 
 async def latest_record(
@@ -103,48 +108,34 @@ async def latest_record(
 
     See `first_record`.
     """
-    if header.is_log_append_time and header.record_count == header.last_offset_delta + 1:
-        offset = max(header.base_offset, floor)
-        return (header.max_timestamp, offset) if offset < min(end, header.next_offset) else None
-    return await _inspect(header, partial(_latest, read, floor, end))
+    return await _search(header, read, LONG_MAX, floor, end)
 
 
-async def _inspect(
-    header: BatchHeader, work: Callable[[int, Callable[[RecordSummaries], RecordSummaries]], _Result]
-) -> _Result:
-    if header.record_count <= MAX_INLINE_RECORDS and header.size <= MAX_INLINE_BYTES:
+async def _search(
+    header: BatchHeader, read: Callable[[], Buffer], timestamp_ms: int, floor: int, end: int
+) -> tuple[int, int] | None:
+    """Return the record that `Scanner.search` finds among the offsets [floor, end)."""
+    floor, end = max(floor, header.base_offset), min(end, header.next_offset)
+    if floor >= end:
+        return None
+    if header.is_log_append_time:
+        if header.record_count == header.last_offset_delta + 1:
+            return header.max_timestamp, floor
+        timestamp_ms = (
+            -LONG_MAX - 1
+        )  # all records have the header's time, so the first in the range is wanted
+
+    def search(max_bytes: int, pause: Pause) -> tuple[int, int] | None:
+        scanner = scan_batch(read(), max_bytes)
+        scanner.search(timestamp_ms, floor - header.base_offset, end - header.base_offset, pause)
+        if scanner.max_timestamp_offset_delta < 0:
+            return None
+        timestamp = header.max_timestamp if header.is_log_append_time else scanner.max_timestamp
+        return timestamp, header.base_offset + scanner.max_timestamp_offset_delta
+
+    if header.record_count <= INLINE_RECORDS and header.size <= MAX_INLINE_BYTES:
         try:
-            return work(MAX_INLINE_BYTES, iter)
+            return search(MAX_INLINE_BYTES, None)
         except TooLargeError:
             pass  # too large when decompressed, so use the thread
-    return await in_thread(partial(work, MAX_DECOMPRESSED_BYTES, releasing_gil))
-
-
-RecordSummaries = Iterator[tuple[int, int, bool]]
-
-
-def _first(
-    read: Callable[[], Buffer],
-    timestamp_ms: int,
-    floor: int,
-    max_bytes: int,
-    pace: Callable[[RecordSummaries], RecordSummaries],
-) -> tuple[int, int] | None:
-    for offset, timestamp, _ in pace(iter_record_summaries(read(), max_bytes)):
-        if timestamp >= timestamp_ms and offset >= floor:
-            return timestamp, offset
-    return None
-
-
-def _latest(
-    read: Callable[[], Buffer],
-    floor: int,
-    end: int,
-    max_bytes: int,
-    pace: Callable[[RecordSummaries], RecordSummaries],
-) -> tuple[int, int] | None:
-    best: tuple[int, int] | None = None
-    for offset, timestamp, _ in pace(iter_record_summaries(read(), max_bytes)):
-        if floor <= offset < end and (best is None or timestamp > best[0]):
-            best = timestamp, offset
-    return best
+    return await in_thread(partial(search, MAX_DECOMPRESSED_BYTES, pause))

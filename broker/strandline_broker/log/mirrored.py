@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
 from strandline_broker.limits import LimitReached
-from strandline_broker.log.inspection import releasing_gil
+from strandline_broker.log.inspection import MAX_INLINE_BYTES, pause
 from strandline_broker.log.validate import check_batch_limits, invalid_record
 from strandline_broker.wire.append_mirrored import FILLER_OFFSETS, MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import (
@@ -29,10 +29,10 @@ from strandline_broker.wire.batch import (
     PRODUCER_ID_OFFSET,
     build_batch,
     crc_ok,
-    iter_record_summaries,
     iter_records,
     read_end_txn_marker,
     read_header,
+    scan_batch,
     set_crc,
     set_leader_epoch,
     set_max_timestamp_and_crc,
@@ -127,26 +127,27 @@ def _check_marker(header: BatchHeader, data: memoryview) -> None:
     raise invalid_record(f"the control batch at offset {header.base_offset} {problem}")
 
 
-def validate_records(batches: Iterable[MirroredBatch], config: LogConfig) -> None:
-    """Validate the records that the cleaner will read. Call it in a thread. Raises KafkaError.
+def validate_records(batches: Sequence[MirroredBatch], config: LogConfig) -> Sequence[MirroredBatch]:
+    """Validate the records that the cleaner will read, for one turn in the inspection thread. Return the other batches.
 
-    A record may lack a key, because the source may have stored it before the topic became compacted.
+    A record may lack a key, because the source may have stored it before the topic became compacted. Raises KafkaError.
     """
-    for header, data in batches:
-        next_offset = header.base_offset
-        summaries = iter_record_summaries(
-            data, config.max_decompressed_bytes, max_headers=config.max_batch_records
-        )
+    scanned_bytes = 0
+    for index, (header, data) in enumerate(batches):
+        if scanned_bytes > MAX_INLINE_BYTES:
+            return batches[index:]
         try:
-            for offset, _, _ in releasing_gil(summaries) if header.record_count > 1 else summaries:
-                if not next_offset <= offset <= header.last_offset:
-                    raise DecodeError(f"offset {offset} is out of order")
-                next_offset = offset + 1
+            scanner = scan_batch(data, config.max_decompressed_bytes)
+            scanner.validate(
+                header.last_offset_delta, config.max_batch_records, pause if header.record_count > 1 else None
+            )
         except TooLargeError as error:
             text = f"{error}; max.message.bytes is {config.max_message_bytes}"
             raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
         except DecodeError as error:
             raise invalid_record(f"malformed records at offset {header.base_offset}: {error}") from error
+        scanned_bytes += header.record_count * scanner.max_record_bytes
+    return ()
 
 
 def check_open_transactions(log: Log, batches: Iterable[MirroredBatch]) -> None:

@@ -1,12 +1,11 @@
 """The leader's validation and conversion of client batches. This module does no I/O.
 
-Records are opaque unless the topic requires a different codec, is compacted (every record needs a key) or has a finite
-`message.timestamp.before.max.ms`. Inspecting records takes a microsecond or two each, and a small batch may decompress to a
-large size. `validate_client_batch` therefore inspects only small batches and raises `DeepValidationRequiredError` for the
-others. The caller then runs `validate_records` in a thread and retries.
+The leader reads every record, because one malformed record stops a partition's consumers. It also computes the batch's
+largest timestamp, which retention and lookups use and which some clients omit.
 
-Unlike Kafka, the broker checks the timestamps of an opaque batch by the maximum that the client put in the header, not
-record by record.
+A small batch may decompress to a large size. `validate_client_batch` therefore reads only small batches, and raises
+`DeepValidationRequiredError` for the others. The caller then runs `validate_records` in a thread and retries. A batch
+beyond `LogConfig.max_decompressed_bytes` is accepted on its header and counted, unless the topic needs its records read.
 
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """
@@ -19,8 +18,16 @@ from typing import TYPE_CHECKING
 from crc32c import crc32c
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
-from strandline_broker.limits import LimitReached
-from strandline_broker.log.inspection import MAX_INLINE_BYTES, MAX_INLINE_RECORDS, releasing_gil
+from strandline_broker.limits import LimitReached, note_reached
+from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.inspection import (
+    INLINE_RECORDS,
+    MAX_INLINE_BYTES,
+    MAX_INLINE_RECORDS,
+    Pause,
+    pause,
+)
+from strandline_broker.seams.threads import sharing_gil
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
@@ -34,27 +41,32 @@ from strandline_broker.wire.batch import (
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
-    iter_record_summaries,
     read_header,
     set_crc,
     set_max_timestamp_and_crc,
 )
 from strandline_broker.wire.compression import Compression, compress, decompress
+from strandline_broker.wire.scanner import Scanner
 
 if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
     from strandline_broker.wire.batch import BatchHeader
+    from strandline_broker.wire.primitives import Buffer
 
 _unpack_header = HEADER.unpack_from
-_RESTRICTED_FLAGS = LOG_APPEND_TIME_FLAG | TRANSACTIONAL_FLAG | CONTROL_FLAG
+_RESTRICTED_FLAGS = TRANSACTIONAL_FLAG | CONTROL_FLAG
 _LAST_CODEC = int(Compression.ZSTD)
+_GZIP = int(Compression.GZIP)
 _ATTRIBUTES = struct.Struct(">h")
 _LENGTH = struct.Struct(">i")
 _MAX_RECORD_ERRORS = 10_000
 """Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
 
 _MAX_INLINE_CONVERSION_BYTES = 128 << 10
+_MAX_INLINE_GZIP_BYTES = 256 << 10
+"""Compressing, and decompressing gzip, take several times as long as the other work on a batch."""
+_MAX_SIZE_FIELD_BYTES = 5
 
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 
@@ -84,8 +96,8 @@ def validate_client_batch(
 ) -> tuple[memoryview, Header]:
     """Validate a client's batch. Return the batch to store and its header fields in wire order.
 
-    The result is the same buffer, unless the topic requires a different codec. With `message.timestamp.type=LogAppendTime`,
-    the timestamp is set to `now_ms` and the checksum is recomputed. `checked` is the configuration against which the
+    The result is the same buffer, unless the topic requires a different codec. The largest timestamp is corrected in place,
+    or set to `now_ms` with `message.timestamp.type=LogAppendTime`. `checked` is the configuration against which the
     records have already been validated, if any. A transactional batch requires a `verification` and may omit the sequence.
 
     Raises DeepValidationRequiredError if the records must be inspected in a thread. Raises KafkaError with INVALID_RECORD,
@@ -96,9 +108,7 @@ def validate_client_batch(
     if size < HEADER_SIZE:
         raise invalid_record(f"{size} bytes are too short for a record batch")
     header = _unpack_header(batch)
-    (
-        base_offset, length, _, magic, crc, attributes, last_delta, _, max_timestamp, producer_id, _, sequence, count
-    ) = header  # fmt: skip
+    base_offset, length, _, magic, crc, attributes, last_delta, _, _, producer_id, _, sequence, count = header
     if magic != MAGIC:
         raise invalid_record(f"magic {magic}: only record batch format v2 is supported")
     if length + LOG_OVERHEAD != size:
@@ -119,18 +129,20 @@ def validate_client_batch(
         _check_flags(attributes, producer_id, verification)
     if producer_id >= 0 and (sequence < 0 or producer_id >= MIRRORED_PRODUCER_BIT):
         _check_producer(producer_id, sequence, attributes)
-    codec = config.codec
-    batch_codec = attributes & COMPRESSION_MASK
-    if batch_codec > _LAST_CODEC:
-        raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {batch_codec}")
-    append_time = config.log_append_time
-    in_future = not append_time and max_timestamp - now_ms > config.message_timestamp_after_max_ms
-    if (
-        in_future or config.validates_records or (codec is not None and codec != batch_codec)
-    ) and checked is not config:
-        batch = _validate_records_inline(batch, config, now_ms, count)
-        header = _unpack_header(batch)
-    if append_time:
+    if attributes & COMPRESSION_MASK > _LAST_CODEC:
+        raise KafkaError(
+            ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {attributes & COMPRESSION_MASK}"
+        )
+    if checked is not config:
+        if count > INLINE_RECORDS:
+            raise DeepValidationRequiredError(config)
+        try:
+            corrected = _check_and_correct(batch, header, config, now_ms, None)
+        except TooLargeError as error:
+            raise DeepValidationRequiredError(config) from error
+        if corrected is not None:
+            batch, header = corrected, _unpack_header(corrected)
+    if config.log_append_time:
         set_max_timestamp_and_crc(batch, now_ms)
         header = _unpack_header(batch)
     if len(batch) > config.segment_bytes:
@@ -176,10 +188,6 @@ def _reject_record_count(count: int, config: LogConfig) -> None:
 def _check_flags(attributes: int, producer_id: int, verification: Verification | None) -> None:
     if attributes & CONTROL_FLAG:
         raise invalid_record("clients may not write control records")
-    if attributes & LOG_APPEND_TIME_FLAG:
-        raise KafkaError(
-            ErrorCode.INVALID_TIMESTAMP, "a producer may not set the timestamp type to LogAppendTime"
-        )
     if verification is None:
         raise KafkaError(
             ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
@@ -189,94 +197,142 @@ def _check_flags(attributes: int, producer_id: int, verification: Verification |
         raise invalid_record("a transactional batch needs a producer id")
 
 
-def _timestamp_limits(config: LogConfig, now_ms: int) -> tuple[int, int]:
-    return now_ms - config.message_timestamp_before_max_ms, now_ms + config.message_timestamp_after_max_ms
-
-
-def _out_of_range(timestamp: int, earliest: int, latest: int) -> str:
-    return f"timestamp {timestamp} lies outside [{earliest}, {latest}]"
-
-
 def validate_records(batch: memoryview, config: LogConfig, now_ms: int) -> memoryview:
-    """Validate the records of a batch with a valid header, and return it in the topic's codec. Call it in a thread.
+    """Validate the records of a batch with a valid header, and return the batch to store. Call it in a thread.
 
     Raises KafkaError like `validate_client_batch`.
     """
+    header = read_header(batch)
     try:
-        return _check_and_convert(
-            batch, config, now_ms, config.max_decompressed_bytes, config.max_batch_records, release_gil=True
-        )
+        return _check_and_correct(batch, header, config, now_ms, pause) or batch
     except TooLargeError as error:
-        raise LimitReached(
-            "unpacked_batch",
-            ErrorCode.MESSAGE_TOO_LARGE,
-            f"{error}; max.message.bytes is {config.max_message_bytes}: lower the producer's batch size",
-        ) from error
+        text = f"{error}; max.message.bytes is {config.max_message_bytes}: lower the producer's batch size"
+        record_limit = config.max_decompressed_message_bytes
+        if (
+            header.compression
+            and header.record_count * (record_limit + _MAX_SIZE_FIELD_BYTES) < config.max_decompressed_bytes
+        ):
+            raise _record_too_large(config) from error
+        if _needs_records(header, config, now_ms):
+            raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
+        note_reached("unvalidated_batch", f"a batch is stored without validation of its records: {text}")
+        return batch
 
 
-def _validate_records_inline(batch: memoryview, config: LogConfig, now_ms: int, count: int) -> memoryview:
-    if count > MAX_INLINE_RECORDS:
-        raise DeepValidationRequiredError(config)
-    converts = config.codec is not None and config.codec != batch[ATTRIBUTES_OFFSET + 1] & COMPRESSION_MASK
-    limit = _MAX_INLINE_CONVERSION_BYTES if converts else MAX_INLINE_BYTES
+def _needs_records(header: BatchHeader, config: LogConfig, now_ms: int) -> bool:
+    """Return whether a batch cannot be accepted on its header alone."""
+    converts = config.codec not in (None, header.compression)
+    is_in_future = _timestamp_problem(header.max_timestamp, config, now_ms) is not None
+    return config.restricts_records or converts or is_in_future or header.is_log_append_time
+
+
+def _check_and_correct(
+    batch: memoryview, header: Header, config: LogConfig, now_ms: int, pause: Pause
+) -> memoryview | None:
+    """Validate the records. Return the corrected or converted batch, or None if it is unchanged.
+
+    Raises KafkaError. Raises TooLargeError beyond the limits of the thread or, without `pause`, those of the event loop.
+    """
+    _, _, _, _, _, attributes, last_delta, base_timestamp, max_timestamp, _, _, _, count = header
+    codec = attributes & COMPRESSION_MASK
+    target_codec = None if config.codec == codec else config.codec
+    if attributes & LOG_APPEND_TIME_FLAG:
+        _check_claimed_append_time(max_timestamp, config, now_ms)
+    max_headers = INLINE_RECORDS
+    if pause is not None:
+        max_headers = config.max_batch_records if config.restricts_records else LONG_MAX
+    records: Buffer = batch
+    start = HEADER_SIZE
     try:
-        return _check_and_convert(batch, config, now_ms, limit, MAX_INLINE_RECORDS, release_gil=False)
-    except TooLargeError as error:
-        raise DeepValidationRequiredError(config) from error
-
-
-def _check_and_convert(
-    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, release_gil: bool
-) -> memoryview:
-    """Check and convert a batch. Raises TooLargeError beyond the given limits, KafkaError."""
-    codec = config.codec
-    max_timestamp = read_header(batch).max_timestamp
-    latest = now_ms + config.message_timestamp_after_max_ms
-    in_future = not config.log_append_time and max_timestamp > latest
-    try:
-        if in_future or config.validates_records:
-            _check_records(batch, config, now_ms, max_bytes, max_headers, release_gil=release_gil)
-        if in_future:  # only the header's timestamp is out of range
-            text = _out_of_range(max_timestamp, *_timestamp_limits(config, now_ms))
-            raise KafkaError(ErrorCode.INVALID_TIMESTAMP, text)
-        if codec is not None and codec != batch[ATTRIBUTES_OFFSET + 1] & COMPRESSION_MASK:
-            return _convert(batch, codec, config, max_bytes)
+        if codec or target_codec is not None:
+            max_bytes = config.max_decompressed_bytes if pause else _max_inline_bytes(codec, target_codec)
+            records, start = decompress(codec, batch[HEADER_SIZE:], max_bytes, strict=True), 0
+        scanner = Scanner(records, start, len(records), count, base_timestamp)
+        scanner.validate(last_delta, max_headers, pause)
     except TooLargeError:
         raise
     except DecodeError as error:
-        raise invalid_record(f"malformed records: {error}") from error
-    return batch
-
-
-def _check_records(
-    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, release_gil: bool
-) -> None:
-    """Check every record: its key for a compacted topic, its timestamp against both limits."""
-    check_time = not config.log_append_time
-    earliest, latest = _timestamp_limits(config, now_ms)
-    compact = config.compact
-    found: list[tuple[int, str]] = []
-    code = ErrorCode.INVALID_RECORD
-    heads = iter_record_summaries(batch, max_bytes, max_headers=max_headers)
-    for index, (_, timestamp, has_key) in enumerate(releasing_gil(heads) if release_gil else heads):
-        if compact and not has_key:
-            found.append((index, "a compacted topic does not accept records without a key"))
-        elif check_time and timestamp != NO_TIMESTAMP and not earliest <= timestamp <= latest:
-            found.append((index, _out_of_range(timestamp, earliest, latest)))
-            code = ErrorCode.INVALID_TIMESTAMP
-        if len(found) >= _MAX_RECORD_ERRORS:
-            break
-    if found:
-        index, text = found[0]
-        raise KafkaError(
-            code, f"{len(found)} of the batch's records are not valid; record {index}: {text}", tuple(found)
+        raise invalid_record(f"the producer's library wrote malformed records: {error}") from error
+    if codec and scanner.max_record_bytes > config.max_decompressed_message_bytes:
+        raise _record_too_large(config)
+    newest = scanner.max_timestamp
+    may_be_invalid = config.restricts_records or newest - now_ms > config.message_timestamp_after_max_ms
+    if may_be_invalid and _has_invalid_record(scanner, config, now_ms):
+        raise _record_errors(
+            Scanner(records, start, len(records), count, base_timestamp), config, now_ms, pause
         )
+    corrected = None if target_codec is None else _convert(batch, records, target_codec, config)
+    if newest != max_timestamp or attributes & LOG_APPEND_TIME_FLAG:
+        corrected = corrected or batch
+        set_max_timestamp_and_crc(corrected, newest, log_append_time=False)
+    return corrected
 
 
-def _convert(batch: memoryview, codec: Compression, config: LogConfig, max_bytes: int) -> memoryview:
-    """Return the batch recompressed with `codec`. The records themselves are unchanged."""
+def _max_inline_bytes(codec: int, target_codec: Compression | None) -> int:
+    if target_codec is not None:
+        return _MAX_INLINE_CONVERSION_BYTES
+    return _MAX_INLINE_GZIP_BYTES if codec == _GZIP else MAX_INLINE_BYTES
+
+
+def _record_too_large(config: LogConfig) -> KafkaError:
+    return invalid_record(
+        f"a decompressed record exceeds max.decompressed.message.bytes, which is {config.max_decompressed_message_bytes}"
+    )
+
+
+def _check_claimed_append_time(timestamp: int, config: LogConfig, now_ms: int) -> None:
+    """Check a batch whose producer set the LogAppendTime flag. Kafka clears the flag if the time is a valid CreateTime."""
+    if config.log_append_time or timestamp == NO_TIMESTAMP:
+        raise KafkaError(
+            ErrorCode.INVALID_TIMESTAMP, "a producer may not set the timestamp type to LogAppendTime"
+        )
+    if problem := _timestamp_problem(timestamp, config, now_ms):
+        raise KafkaError(ErrorCode.INVALID_TIMESTAMP, problem)
+
+
+def _timestamp_problem(timestamp: int, config: LogConfig, now_ms: int) -> str | None:
+    earliest = now_ms - config.message_timestamp_before_max_ms
+    latest = now_ms + config.message_timestamp_after_max_ms
+    if config.log_append_time or timestamp == NO_TIMESTAMP or earliest <= timestamp <= latest:
+        return None
+    return f"timestamp {timestamp} lies outside [{earliest}, {latest}]"
+
+
+def _has_invalid_record(scanned: Scanner, config: LogConfig, now_ms: int) -> bool:
+    if scanned.keyless_count and config.compact:
+        return True
+    oldest = min(scanned.min_timestamp, scanned.max_timestamp)  # -1 if no record has a timestamp
+    return bool(
+        _timestamp_problem(oldest, config, now_ms)
+        or _timestamp_problem(scanned.max_timestamp, config, now_ms)
+    )
+
+
+def _record_errors(scanner: Scanner, config: LogConfig, now_ms: int, pause: Pause) -> KafkaError:
+    """Return the error that lists the records without a key or with an invalid timestamp. There must be at least one."""
+    if pause is None and scanner.remaining > MAX_INLINE_RECORDS:
+        raise TooLargeError("this loop is never compiled, so it needs the thread for fewer records")
+    problems: list[tuple[int, str]] = []
+    code = ErrorCode.INVALID_RECORD
+    indexes = range(scanner.remaining)
+    for index in sharing_gil(indexes) if pause else indexes:
+        scanner.advance()
+        if scanner.key_size < 0 and config.compact:
+            problems.append((index, "a compacted topic does not accept records without a key"))
+        elif problem := _timestamp_problem(scanner.timestamp, config, now_ms):
+            problems.append((index, problem))
+            code = ErrorCode.INVALID_TIMESTAMP
+        if len(problems) >= _MAX_RECORD_ERRORS:
+            break
+    index, text = problems[0]
+    return KafkaError(
+        code, f"{len(problems)} of the batch's records are not valid; record {index}: {text}", tuple(problems)
+    )
+
+
+def _convert(batch: memoryview, records: Buffer, codec: Compression, config: LogConfig) -> memoryview:
+    """Return the batch with its decompressed `records` compressed by `codec`."""
     (attributes,) = _ATTRIBUTES.unpack_from(batch, ATTRIBUTES_OFFSET)
-    records = decompress(attributes & COMPRESSION_MASK, batch[HEADER_SIZE:], max_bytes)
     payload = compress(codec, bytes(records))
     size = HEADER_SIZE + len(payload)
     if size > config.max_message_bytes:

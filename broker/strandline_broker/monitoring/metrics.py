@@ -31,6 +31,7 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from strandline_broker import limits
+from strandline_broker.api.handlers.produce import invalid_batches
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.problem_report import count_problems
 from strandline_broker.monitoring.reports import TopicTier
@@ -39,6 +40,7 @@ from strandline_broker.problems import Tier
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.scanner import IS_COMPILED
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import suspension_of
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
@@ -311,9 +313,22 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.server.metrics.unsent_bytes,
     ),
     _Row(
+        "strandline_invalid_batches",
+        _COUNTER,
+        "Produced batches that were rejected for their content. The broker's log names the topic and the client.",
+        lambda _: invalid_batches,
+        "error",
+    ),
+    _Row(
+        "strandline_record_scanner_compiled",
+        _GAUGE,
+        "1 if the record scanner is compiled. With 0, small records are slow; reinstall with a C compiler.",
+        lambda _: int(IS_COMPILED),
+    ),
+    _Row(
         "strandline_limits_reached",
         _COUNTER,
-        "Requests, or parts of requests, rejected because of a limit.",
+        "Requests, or parts of requests, rejected because of a limit. An `unvalidated_batch` is stored unread instead.",
         lambda _: limits.reached,
         "limit",
     ),

@@ -1,11 +1,11 @@
 """Record batches (message format v2): the header that every batch has, and the records inside.
 
 The broker stores batches as it receives them. It overwrites the base offset and the partition leader epoch, which the
-checksum deliberately excludes. With `message.timestamp.type=LogAppendTime` it also overwrites the timestamp and recomputes
-the checksum. The hot path therefore touches only the header.
+checksum deliberately excludes. If it corrects the largest timestamp, or sets it for `message.timestamp.type=LogAppendTime`,
+it also recomputes the checksum.
 
-The second half of this module builds batches and reads their records, for compaction, recompression, timestamp lookups,
-internal topics and tests. It is plain Python and takes about a microsecond per record.
+The second half of this module builds batches and decodes their records, for internal topics, the command line and tests.
+That takes microseconds per record, so validation, compaction and lookups use `wire.scanner`.
 
 Source: Apache Kafka, `DefaultRecordBatch`, `DefaultRecord`, `EndTransactionMarker`, `ControlRecordType`.
 """
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
-from strandline_broker.errors import DecodeError, TooLargeError
+from strandline_broker.errors import DecodeError
 from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES, Compression, compress, decompress
 from strandline_broker.wire.primitives import (
     MALFORMED,
@@ -28,6 +28,7 @@ from strandline_broker.wire.primitives import (
     read_varint,
     read_varlong,
 )
+from strandline_broker.wire.scanner import Scanner
 
 BASE_OFFSET_OFFSET: Final = 0
 LENGTH_OFFSET: Final = 8
@@ -296,56 +297,10 @@ def _open_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader
     return header, decompress(header.compression, memoryview(batch)[HEADER_SIZE:], max_decompressed_bytes)
 
 
-def iter_record_summaries(
-    batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES, *, max_headers: int | None = None
-) -> Iterator[tuple[int, int, bool]]:
-    """Yield (offset, timestamp, whether it has a key) of each record of one batch, without copying anything.
-
-    With `max_headers`, the rest of each record is validated too. Raises DecodeError like `iter_records`, and TooLargeError
-    if the batch has more than `max_headers` record headers in total.
-    """
+def scan_batch(batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES) -> Scanner:
+    """Return a scanner for the records of one stored batch. Raises DecodeError or its subclass TooLargeError."""
     header, data = _open_batch(batch, max_decompressed_bytes)
-    base_offset, base_timestamp = header.base_offset, header.base_timestamp
-    fixed_timestamp = header.max_timestamp if header.is_log_append_time else None
-    headers_left = max_headers
-    pos = 0
-    try:
-        for _ in range(header.record_count):
-            size, start = read_varint(data, pos)
-            end = start + size
-            if size < 0 or end > len(data):
-                raise DecodeError(f"record of {size} bytes where {len(data) - start} are left")
-            delta, pos = read_varlong(data, start + 1)
-            offset_delta, pos = read_varint(data, pos)
-            key_size, pos = read_varint(data, pos)
-            if headers_left is not None:
-                headers_left = _check_rest(data, pos + max(key_size, 0), end, headers_left)
-            timestamp = base_timestamp + delta if fixed_timestamp is None else fixed_timestamp
-            yield base_offset + offset_delta, timestamp, key_size >= 0
-            pos = end
-    except MALFORMED as error:
-        raise DecodeError(f"malformed record: {error}") from error
-    if pos != len(data):
-        raise DecodeError(f"{len(data) - pos} bytes follow the last record of a batch")
-
-
-def _check_rest(data: Buffer, pos: int, end: int, headers_left: int) -> int:
-    """Validate the value and headers of a record, and return how many headers the later records may have."""
-    size, pos = read_varint(data, pos)
-    count, pos = read_varint(data, pos + max(size, 0))
-    if count < 0 or count > end - pos:
-        raise DecodeError(f"record with {count} headers in {end - pos} bytes")
-    if count > headers_left:
-        raise TooLargeError("the records of the batch have too many headers")
-    for _ in range(count):
-        size, pos = read_varint(data, pos)
-        if size < 0:
-            raise DecodeError("record header without a name")
-        size, pos = read_varint(data, pos + size)
-        pos += max(size, 0)
-    if pos != end:
-        raise DecodeError("record does not match its length field")
-    return headers_left - count
+    return Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
 
 
 def iter_records(batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
@@ -421,7 +376,7 @@ def _encode_record(record: Record, timestamp_delta: int, offset_delta: int) -> b
         _append_bytes(parts, data)
     parts.append(encode_uvarint(len(record.headers) << 1))
     for name, data in record.headers:
-        _append_bytes(parts, name.encode())
+        _append_bytes(parts, name.encode(errors="surrogateescape"))
         _append_bytes(parts, data)
     return b"".join(parts)
 
@@ -449,7 +404,8 @@ def _decode_record(data: Buffer, pos: int, end: int, base_offset: int, base_time
         if name is None:
             raise DecodeError("record header without a name")
         content, pos = _read_bytes(data, pos, end)
-        headers.append((str(name, "utf-8"), content))
+        # Kafka accepts any bytes as a name.
+        headers.append((str(name, "utf-8", "surrogateescape"), content))
     if pos != end:
         raise DecodeError("record does not match its length field")
     return Record(base_offset + offset_delta, base_timestamp + timestamp_delta, key, value, tuple(headers))

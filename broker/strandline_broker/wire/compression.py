@@ -1,21 +1,26 @@
 """Compression of record batches, with a limit on their decompressed size.
 
-The broker stores batches as the producer compressed them. It decompresses them only for compaction, recompression,
-timestamp lookups and internal topics. A few bytes can claim to expand to gigabytes, so every codec checks the limit before
-it allocates.
+The broker stores batches as the producer compressed them, and decompresses them to read their records. A few bytes can
+claim to expand to gigabytes, so every codec checks the limit before it allocates.
 
-Two codecs need special framing. Snappy uses the framing of the Java library: a magic number, then blocks with an int32
-length. LZ4 frames must have independent blocks, which the Java client requires and most libraries do not write by default.
+The framings are those that Kafka's Java client reads:
 
-Source: Apache Kafka, `CompressionType`, `Lz4BlockOutputStream`; snappy-java `SnappyCodec`; the LZ4 frame
-format.
+    codec    framing                                                         bytes after the end
+    gzip     one or more members                                             ignored
+    snappy   one raw block, or one or more streams of snappy-java's blocks   ignored if fewer than four
+    lz4      one frame with independent blocks                               ignored
+    zstd     one or more frames                                              rejected
+
+Stored batches may also have linked LZ4 blocks or several LZ4 frames, so only `strict` rejects those.
+
+Source: Apache Kafka, `CompressionType`, `Lz4BlockInputStream`; snappy-java `SnappyInputStream`; the LZ4 frame format.
 """
 
 from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from enum import IntEnum
 from typing import Final
 
@@ -27,18 +32,30 @@ from strandline_broker.wire.primitives import Buffer
 MAX_DECOMPRESSED_BYTES: Final = 256 << 20
 """Default limit for one batch. It is well above any sensible `max.message.bytes` but still protects memory."""
 _GZIP_WBITS: Final = 31
+_GZIP_MAGIC: Final = b"\x1f\x8b\x08"
+_GZIP_INPUT_BYTES: Final = 32 << 10
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK: Final = 32 << 10
 _SNAPPY_MAX_RATIO: Final = 64
 # Magic number, version 1 with independent blocks, 64 KiB block size, and the checksum of those two bytes.
 _LZ4_HEADER: Final = b"\x04\x22\x4d\x18\x60\x40\x82"
+_LZ4_MAGIC: Final = _LZ4_HEADER[:4]
+# The flags in the byte after the magic number.
+_LZ4_INDEPENDENT_BLOCKS: Final = 0x20
+_LZ4_BLOCK_CHECKSUMS: Final = 0x10
+_LZ4_CONTENT_SIZE: Final = 0x08
+_LZ4_CONTENT_CHECKSUM: Final = 0x04
+_LZ4_DICTIONARY: Final = 0x01
 _LZ4_BLOCK: Final = 64 << 10
 _LZ4_STORED: Final = 0x80000000
-_LZ4_MAX_RATIO: Final = 256
-_FIRST_GUESS: Final = 64 << 10
+_SCRATCH_BYTES: Final = 1 << 20
+_MIN_BLOCKS: Final = 16
+_LIMIT_BYTES_PER_BLOCK: Final = 256
 _INT32 = struct.Struct(">i")
 _UINT32_LE = struct.Struct("<I")
+_scratch_buffers: list[memoryview] = []
+"""Idle output buffers, into which most batches fit. There is at most one for each thread that decompresses."""
 
 
 class Compression(IntEnum):
@@ -64,13 +81,15 @@ def compress(kind: Compression, data: bytes) -> bytes:
     return bytes(cramjam.zstd.compress(data))
 
 
-def decompress(kind: int, data: Buffer, limit: int = MAX_DECOMPRESSED_BYTES) -> Buffer:
-    """Decompress the records of a batch.
+def decompress(
+    kind: int, data: Buffer, limit: int = MAX_DECOMPRESSED_BYTES, *, strict: bool = False
+) -> Buffer:
+    """Decompress the records of a batch. With `strict`, a framing that Java cannot read counts as broken.
 
     Raises TooLargeError if they expand beyond `limit` bytes, DecodeError if they are broken or use an unknown
     compression type.
     """
-    if kind == Compression.NONE:
+    if kind == Compression.NONE or not data:
         if len(data) > limit:
             raise TooLargeError(f"records of {len(data)} bytes exceed {limit}")
         return data
@@ -80,31 +99,40 @@ def decompress(kind: int, data: Buffer, limit: int = MAX_DECOMPRESSED_BYTES) -> 
         if kind == Compression.SNAPPY:
             return _decompress_snappy(data, limit)
         if kind == Compression.LZ4:
-            return _decompress_growing(
-                cramjam.lz4.decompress_into, data, min(limit, len(data) * _LZ4_MAX_RATIO)
-            )
+            return _decompress_lz4(data, limit, strict=strict)
         if kind == Compression.ZSTD:
             return _decompress_growing(cramjam.zstd.decompress_into, data, limit)
-    except (cramjam.DecompressionError, zlib.error, struct.error) as error:
+    except (cramjam.DecompressionError, zlib.error, struct.error, IndexError) as error:
         raise DecodeError(f"cannot decompress {Compression(kind).name.lower()} records: {error}") from error
     raise DecodeError(f"unknown compression type {kind}")
 
 
+def _block_allowance(limit: int) -> Iterator[int]:
+    """Yield once for each block that may be read, then raise TooLargeError. Even an empty block costs a microsecond."""
+    max_blocks = _MIN_BLOCKS + limit // _LIMIT_BYTES_PER_BLOCK
+    yield from range(max_blocks)
+    raise TooLargeError(f"the compressed records have more than {max_blocks} blocks")
+
+
 def _decompress_gzip(data: Buffer, limit: int) -> bytes:
-    """Decompress one or more gzip members."""
     parts: list[bytes] = []
-    left = limit
-    while data:
-        decompressor = zlib.decompressobj(_GZIP_WBITS)
-        part = decompressor.decompress(data, left + 1)
-        left -= len(part)
+    left, pos = limit, 0
+    decompressor = zlib.decompressobj(_GZIP_WBITS)
+    for _ in _block_allowance(limit):
+        # zlib copies the input that follows a member, so it gets the input in pieces.
+        piece = data[pos : pos + _GZIP_INPUT_BYTES]
+        if not piece:
+            raise DecodeError("gzip records are truncated")
+        parts.append(decompressor.decompress(piece, left + 1))
+        left -= len(parts[-1])
         if left < 0:
             raise TooLargeError(f"gzip records expand beyond {limit} bytes")
-        if not decompressor.eof:
-            raise DecodeError("gzip records are truncated")
-        parts.append(part)
-        data = decompressor.unused_data
-    return parts[0] if len(parts) == 1 else b"".join(parts)
+        pos += len(piece) - len(decompressor.unused_data)
+        if decompressor.eof:
+            if data[pos : pos + len(_GZIP_MAGIC)] != _GZIP_MAGIC:
+                break
+            decompressor = zlib.decompressobj(_GZIP_WBITS)
+    return b"".join(parts)
 
 
 def _compress_snappy(data: bytes) -> bytes:
@@ -122,8 +150,13 @@ def _decompress_snappy(data: Buffer, limit: int) -> bytes:
         return _decompress_snappy_block(data, limit)
     parts: list[bytes] = []
     pos = len(_XERIAL_HEADER)
-    while pos < len(data):
+    for _ in _block_allowance(limit):
+        if len(data) - pos < _INT32.size:
+            break
         (size,) = _INT32.unpack_from(data, pos)
+        if size < 0 and data[pos : pos + len(_XERIAL_HEADER)] == _XERIAL_HEADER:  # another stream begins
+            pos += len(_XERIAL_HEADER)
+            continue
         pos += 4
         if size < 0 or size > len(data) - pos:
             raise DecodeError(f"snappy block of {size} bytes where {len(data) - pos} are left")
@@ -157,19 +190,60 @@ def _compress_lz4(data: bytes) -> bytes:
     return b"".join(parts)
 
 
+def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
+    if data[:4] != _LZ4_MAGIC:
+        raise DecodeError("lz4 records do not begin with a frame")
+    allowance = _block_allowance(limit)
+    end = _lz4_frame_end(data, 0, allowance)
+    if strict and data[4] & (_LZ4_INDEPENDENT_BLOCKS | _LZ4_DICTIONARY) != _LZ4_INDEPENDENT_BLOCKS:
+        raise DecodeError(
+            "Java clients cannot read linked LZ4 blocks or dictionaries; write independent blocks"
+        )
+    while data[end : end + 4] == _LZ4_MAGIC:
+        if strict:
+            raise DecodeError("Java clients read only the first LZ4 frame; write one frame per batch")
+        end = _lz4_frame_end(data, end, allowance)
+    return _decompress_growing(cramjam.lz4.decompress_into, data[:end], limit)
+
+
+def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
+    """Return the position after the frame that begins at `pos`."""
+    flags = data[pos + 4]
+    pos += len(_LZ4_HEADER) + (8 if flags & _LZ4_CONTENT_SIZE else 0) + (4 if flags & _LZ4_DICTIONARY else 0)
+    block_overhead = 8 if flags & _LZ4_BLOCK_CHECKSUMS else 4
+    for _ in allowance:
+        size = _UINT32_LE.unpack_from(data, pos)[0] & ~_LZ4_STORED
+        if not size:
+            break
+        pos += block_overhead + size
+    pos += 8 if flags & _LZ4_CONTENT_CHECKSUM else 4
+    if pos > len(data):
+        raise DecodeError("lz4 records are truncated")
+    return pos
+
+
 def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit: int) -> Buffer:
     """Decompress into successively larger buffers, because LZ4 and zstd frames need not state their content size."""
-    size = min(limit, max(_FIRST_GUESS, len(data) * 4))
-    while True:
-        target = bytearray(size)
-        try:
-            written = decompress_into(data, target)
-        except cramjam.DecompressionError as error:
-            # Only the message distinguishes a buffer that is too small from corrupt input.
-            if "whole buffer" not in str(error):
-                raise
-            if size >= limit:
-                raise TooLargeError(f"records expand beyond {limit} bytes") from error
-            size = min(limit, size * 4)
-            continue
-        return memoryview(target)[:written]
+    try:
+        scratch = _scratch_buffers.pop()
+    except IndexError:
+        scratch = memoryview(bytearray(_SCRATCH_BYTES))
+    try:
+        target = scratch[:limit]
+        while (written := _decompress_if_fits(decompress_into, data, target)) is None:
+            if len(target) >= limit:
+                raise TooLargeError(f"records expand beyond {limit} bytes")
+            target = memoryview(bytearray(min(limit, 4 * max(len(target), len(data)))))
+        return bytes(target[:written]) if target.obj is scratch.obj else target[:written]
+    finally:
+        _scratch_buffers.append(scratch)
+
+
+def _decompress_if_fits(decompress_into: Callable[..., int], data: Buffer, target: memoryview) -> int | None:
+    try:
+        return decompress_into(data, target)
+    except cramjam.DecompressionError as error:
+        # Only the message distinguishes a buffer that is too small from corrupt input.
+        if "whole buffer" not in str(error):
+            raise
+        return None

@@ -209,10 +209,11 @@ spec:
                         'compression.lz4.level', 'compression.type', 'compression.zstd.level', 'delete.retention.ms',
                         'file.delete.delay.ms', 'flush.messages', 'flush.ms', 'follower.replication.throttled.replicas',
                         'index.interval.bytes', 'internal.segment.bytes', 'leader.replication.throttled.replicas',
-                        'local.retention.bytes', 'local.retention.ms', 'max.compaction.lag.ms', 'max.message.bytes',
-                        'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
-                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
-                        'mirror.source', 'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
+                        'local.retention.bytes', 'local.retention.ms', 'max.compaction.lag.ms',
+                        'max.decompressed.message.bytes', 'max.message.bytes', 'message.timestamp.after.max.ms',
+                        'message.timestamp.before.max.ms', 'message.timestamp.type', 'min.cleanable.dirty.ratio',
+                        'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted', 'mirror.source',
+                        'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
                         'remote.storage.enable', 'retention.bytes', 'retention.ms', 'segment.bytes',
                         'segment.index.bytes', 'segment.jitter.ms', 'segment.ms', 'unclean.leader.election.enable'])
                       optionalOldSelf: true
@@ -224,19 +225,20 @@ spec:
                         'compression.type', 'compression.zstd.level', 'delete.retention.ms', 'file.delete.delay.ms',
                         'flush.messages', 'flush.ms', 'follower.replication.throttled.replicas', 'index.interval.bytes',
                         'internal.segment.bytes', 'leader.replication.throttled.replicas', 'local.retention.bytes',
-                        'local.retention.ms', 'max.compaction.lag.ms', 'max.message.bytes',
-                        'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
-                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
-                        'mirror.source', 'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
-                        'remote.storage.enable', 'retention.bytes', 'retention.ms', 'segment.bytes',
-                        'segment.index.bytes', 'segment.jitter.ms', 'segment.ms',
-                        'unclean.leader.election.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
-                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
-                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
-                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
-                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
-                        'leader.replication.throttled.replicas', 'loca': 'local.retention.bytes or local.retention.ms',
-                        'max.': 'max.compaction.lag.ms or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
+                        'local.retention.ms', 'max.compaction.lag.ms', 'max.decompressed.message.bytes',
+                        'max.message.bytes', 'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms',
+                        'message.timestamp.type', 'min.cleanable.dirty.ratio', 'min.compaction.lag.ms',
+                        'min.insync.replicas', 'mirror.promoted', 'mirror.source', 'preallocate',
+                        'remote.log.copy.disable', 'remote.log.delete.on.disable', 'remote.storage.enable',
+                        'retention.bytes', 'retention.ms', 'segment.bytes', 'segment.index.bytes', 'segment.jitter.ms',
+                        'segment.ms', 'unclean.leader.election.enable']))[0]].map(k, 'unknown config name: ' + k +
+                        [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or
+                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'file':
+                        'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms', 'foll':
+                        'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
+                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas', 'loca':
+                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
+                        max.decompressed.message.bytes or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
                         message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
                         or min.compaction.lag.ms or min.insync.replicas', 'mirr': 'mirror.promoted or mirror.source',
                         'prea': 'preallocate', 'remo': 'remote.log.copy.disable or remote.log.delete.on.disable or
@@ -432,6 +434,26 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         max.compaction.lag.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 1
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('max.decompressed.message.bytes' in self) ||
+                        [string(self['max.decompressed.message.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x,
+                        ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483639.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1.0 <= n && n <=
+                        2147483639.0)))))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        max.decompressed.message.bytes: write bytes, or a size such as 64MiB (steps of 1024) or 1GB
+                        (steps of 1000); at least 1 and at most 2147483639
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.message.bytes' in self) ||
                         [string(self['max.message.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from strandline_broker.wire.scanner import IS_COMPILED, UNCOMPILED_WARNING
 from strandline_cli.dev.bucket import choose_bucket, given_bucket
 from strandline_cli.dev.processes import (
     RESERVED_SETTINGS,
@@ -277,6 +278,8 @@ def _split_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None
 
 
 def _print_warnings(options: DevOptions) -> None:
+    if not IS_COMPILED:
+        _note(f"note: {UNCOMPILED_WARNING}")
     for warning in omitted_settings(options.data_dir, options.assignments):
         _note(f"warning: {warning}")
     warn_if_exposed(options)

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import Path
 
 from strandline_broker.log.log import Log
@@ -21,6 +22,7 @@ from strandline_broker.wire.batch import (
     set_crc,
 )
 from strandline_broker.wire.compression import Compression, compress
+from strandline_broker.wire.primitives import encode_varint
 
 NOW_MS = 1_700_000_000_000
 
@@ -60,11 +62,22 @@ def make_batch(
     )
 
 
+@cache
+def _smallest_records(count: int, *, has_keys: bool) -> bytes:
+    rest = b"\0\1\0" if has_keys else b"\1\1\0"
+    deltas = map(encode_varint, range(count))
+    return b"".join(b"%c\0\0%b%b" % (2 * (5 + len(delta)), delta, rest) for delta in deltas)
+
+
 def many_records(
-    count: int, compression: Compression = Compression.ZSTD, *, record: bytes = b"\x0c\0\0\0\0\1\0"
+    count: int,
+    compression: Compression = Compression.ZSTD,
+    *,
+    record: bytes | None = None,
+    has_keys: bool = True,
 ) -> bytearray:
-    """Return a produced batch that repeats the smallest possible record, which has an empty key."""
-    payload = compress(compression, record * count)
+    """Return a produced batch that repeats `record`, or else has the smallest possible records."""
+    payload = compress(compression, record * count if record else _smallest_records(count, has_keys=has_keys))
     batch = bytearray(HEADER_SIZE) + payload
     size = len(batch) - LOG_OVERHEAD
     HEADER.pack_into(

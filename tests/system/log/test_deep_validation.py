@@ -11,7 +11,7 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch, many_records
 
 from strandline_broker.log.config import LogConfig
-from strandline_broker.log.inspection import in_thread, releasing_gil
+from strandline_broker.log.inspection import in_thread, pause
 from strandline_broker.log.log import Log
 from strandline_broker.wire.batch import set_crc
 
@@ -35,13 +35,14 @@ def test_a_lookup_in_a_large_batch_does_not_block_the_loop() -> None:
     large = many_records(100_000)
     large[35:43] = (NOW_MS + 5).to_bytes(8, "big")  # a later time than that of any of its records
     set_crc(large)
-    append(log, large, make_batch(1, timestamp=NOW_MS + 5))
+    log.stage(memoryview(large), 0, NOW_MS, checked=log.config)
+    append(log, make_batch(1, timestamp=NOW_MS + 5))
     found, turns = turns_during(log.offset_for_timestamp(NOW_MS + 5, 1 << 40))
     assert found == (NOW_MS + 5, 100_000, 0)
-    assert turns > 20
+    assert turns > 2  # an inline lookup takes at most two
     found, turns = turns_during(log.max_timestamp(1 << 40))
     assert found == (NOW_MS + 5, 99_999, 0)
-    assert turns > 20
+    assert turns > 2  # an inline lookup takes at most two
 
 
 def test_a_scan_of_many_batch_headers_yields_to_the_loop() -> None:
@@ -63,7 +64,8 @@ def test_a_cancelled_lookup_stops_scanning() -> None:
 
     def work() -> None:
         nonlocal looked
-        for _ in releasing_gil(range(100_000_000)):
+        for _ in range(100_000_000):
+            pause()
             looked += 1
 
     async def scenario() -> None:

@@ -36,6 +36,7 @@ KAFKAS_LOG_CONFIGS = [
     "log.roll.ms",
     "log.segment.bytes",
     "log.segment.delete.delay.ms",
+    "max.decompressed.message.bytes",
     "message.max.bytes",
     "min.insync.replicas",
     "unclean.leader.election.enable",

@@ -1,7 +1,7 @@
 """Produce (key 0), versions 3-13; 0-2 are advertised but rejected (KAFKA-18659).
 
-Differences from Kafka: the broker validates the records inside a batch only if the topic's settings require it (compaction,
-`compression.type`, timestamp limits). No client may write to internal topics; Kafka allows the client id `__admin_client`.
+Differences from Kafka: a batch that decompresses beyond the broker's limit is accepted on its header, unless the topic's
+settings need its records. No client may write to internal topics; Kafka allows the client id `__admin_client`.
 A request for a partition that this broker is about to lead waits until it does. A topic that follows a mirror's source
 is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
 
@@ -16,9 +16,9 @@ A *burst* is the set of frames from one socket read. Each frame *stages* its bat
 sequences and assigns offsets in place. At the end of the burst, each affected partition is written with one system call. A
 write is acknowledged immediately (page cache) or when the flusher reports its sync.
 
-A task stages two kinds of batches later: those whose records must be validated in a thread, and the first batch of a
-transaction in a partition, which must be verified with the coordinator. The connection is muted until then, which preserves
-the order of its batches. Other connections are unaffected.
+A task stages three kinds of batches later: those whose records must be validated in a thread, those of a burst that has
+used up its time, and the first batch of a transaction in a partition, which must be verified with the coordinator. The
+connection is muted until then, which preserves the order of its batches. Other connections are unaffected.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
+from collections import Counter
 from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
@@ -82,6 +83,15 @@ logger = logging.getLogger(__name__)
 _NO_ERRORS: Mapping[str | bytes, KafkaError] = {}
 MAX_LATE_BYTES = 64 << 20
 """Most bytes of deferred batches, across all clients, that await record validation or transaction verification."""
+_BURST_S = 0.05
+"""How long one connection's batches are validated before others get a turn. A few bytes can take a millisecond."""
+_TURN_S = 0.002
+"""The same for the batches that were deferred."""
+_VALIDATION_GRACE_S = 1.0
+"""Validation may exceed the request's timeout by this much, because some clients send 0 unless they use acks=all."""
+_INVALID_BATCH_ERRORS = frozenset(
+    (ErrorCode.CORRUPT_MESSAGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
+)
 FIRST_WITH_IMPLICIT_ADD = 12
 """First version in which the broker adds partitions to transactions."""
 _FIRST_WITH_ABORTABLE = 11
@@ -98,6 +108,9 @@ _RETRIABLE_ERRORS = frozenset(
         ErrorCode.NOT_COORDINATOR,
     )
 )
+
+invalid_batches = Counter({code.name: 0 for code in sorted(_INVALID_BATCH_ERRORS)})
+"""Metric: the batches that this process rejected for their content, by error."""
 
 
 class ProduceOperation(Pending):
@@ -204,6 +217,8 @@ class ProduceHandler:
         """Without a `gate`, transactions cannot be verified and transactional producers are rejected."""
         self.failures = Failures()
         self._gate = gate
+        # When the current burst has used up its time, or 0 between bursts.
+        self._burst_deadline = 0.0
         self._access = access
         self._quotas = quotas
         self._replicas = replicas
@@ -235,8 +250,9 @@ class ProduceHandler:
         not_led = self._not_led(request.topics, topic_errors)
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
-        deadline, now_ms = self._clock.monotonic() + timeout_s, self._clock.now_ms()
-        operation = ProduceOperation(header.api_version, header.correlation_id, acks, deadline)
+        now, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        operation = ProduceOperation(header.api_version, header.correlation_id, acks, now + timeout_s)
+        self._burst_deadline = burst_deadline = self._burst_deadline or now + _BURST_S
         deferred: list[_DeferredBatch] = []
         any_rejected, pressure = False, self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
@@ -267,18 +283,15 @@ class ProduceHandler:
                         raise KafkaError(ErrorCode.INVALID_RECORD, "no records for this partition")
                     if pressure.is_rejecting:
                         raise pressure.reject_batch()
-                    verification = None
-                    if transactional:
-                        verification = _verify(partition, records, header.api_version)
-                        if verification is not None and verification is not IS_OPEN:
-                            deferred.append(self._defer(partition, key, row, records, None, verification))
-                            continue
+                    verification = _verify(partition, records, header.api_version) if transactional else None
+                    is_unverified = verification is not None and verification is not IS_OPEN
+                    if is_unverified or self._clock.monotonic() > burst_deadline:
+                        self._defer(deferred, partition, key, row, records, None, verification)
+                        continue
                     try:
                         first = partition.stage(operation, row, records, now_ms, None, verification)
                     except DeepValidationRequiredError as required:
-                        deferred.append(
-                            self._defer(partition, key, row, records, required.config, verification)
-                        )
+                        self._defer(deferred, partition, key, row, records, required.config, verification)
                         continue
                 except KafkaError as error:
                     any_rejected = True
@@ -354,23 +367,28 @@ class ProduceHandler:
 
     def _defer(
         self,
+        deferred: list[_DeferredBatch],
         partition: Partition,
         key: str | bytes,
         row: ProduceResult,
         records: memoryview,
         config: LogConfig | None,
         verification: Verification | None,
-    ) -> _DeferredBatch:
-        """Copy a batch for later staging. Raises the retriable KafkaError(REQUEST_TIMED_OUT) if too many bytes wait."""
+    ) -> None:
+        """Copy a batch to a request's `deferred`. Raises the retriable KafkaError(REQUEST_TIMED_OUT) if too many wait."""
         size = len(records)
-        if self._deferred_bytes and self._deferred_bytes + size > MAX_LATE_BYTES:
+        # A quarter is reserved for the first batches of requests, so that one large request cannot shut out all others.
+        limit = MAX_LATE_BYTES * 3 // 4 if deferred else MAX_LATE_BYTES
+        if self._deferred_bytes and self._deferred_bytes + size > limit:
             raise LimitReached(
                 "batches_to_look_into",
                 ErrorCode.REQUEST_TIMED_OUT,
                 "too many batches are waiting for record validation or transaction verification; try again",
             )
         self._deferred_bytes += size
-        return _DeferredBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
+        deferred.append(
+            _DeferredBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
+        )
 
     async def _stage_deferred(
         self,
@@ -384,7 +402,11 @@ class ProduceHandler:
         try:
             if transactional_id is not None:
                 errors = await self._verify_with_coordinator(operation, deferred, transactional_id)
+            turn_end = self._clock.monotonic() + _TURN_S
             for batch in deferred:
+                if self._clock.monotonic() > turn_end:
+                    await asyncio.sleep(0)
+                    turn_end = self._clock.monotonic() + _TURN_S
                 try:
                     if batch.partition in errors:
                         raise errors[batch.partition]
@@ -439,22 +461,21 @@ class ProduceHandler:
         return errors
 
     async def _validate_and_stage(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
-        partition = deferred.partition
+        partition, deadline = deferred.partition, operation.deadline + _VALIDATION_GRACE_S
         while True:
             now_ms = self._clock.now_ms()
             batch = deferred.batch
-            if deferred.config is not None:
+            if deferred.config is not None and self._clock.monotonic() < deadline:
                 batch = await in_thread(partial(validate_records, batch, deferred.config, now_ms))
-            if self._clock.monotonic() >= operation.deadline:
+            if self._clock.monotonic() >= deadline:
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
             try:
                 partition.stage(
                     operation, deferred.row, batch, now_ms, deferred.config, deferred.verification
                 )
             except DeepValidationRequiredError as required:
-                deferred.config = (
-                    required.config
-                )  # validation is now required, or the topic's configuration changed
+                # The batch needs the thread after all, or the topic's configuration has changed.
+                deferred.config = required.config
                 continue
             operation.partitions.append(partition)
             if partition.commit():
@@ -479,11 +500,12 @@ class ProduceHandler:
             leader = self._hint_at_leader(connection, operation, key, row.index)
         row.fail(error.code)
         row.rejection = Rejection(error.message or None, error.record_errors, leader)
-        if partition is not None and error.code is ErrorCode.CORRUPT_MESSAGE:
+        if partition is not None and error.code in _INVALID_BATCH_ERRORS:
+            invalid_batches[error.code.name] += 1
             self._log.log(
                 logging.WARNING,
-                "corrupt",
-                f"rejected a batch for {partition.topic}-{partition.index}: {error}",
+                error.code.name,
+                f"rejected a batch for {partition.topic}-{partition.index} from {connection}: {error}",
             )
 
     def _hint_at_leader(
@@ -500,6 +522,7 @@ class ProduceHandler:
 
     def end_of_burst(self) -> None:
         """Write the staged batches, and respond to the requests that do not have to wait."""
+        self._burst_deadline = 0.0
         if self._dirty:
             dirty = self._dirty
             self._dirty = []

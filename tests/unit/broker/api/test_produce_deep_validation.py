@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 
 import pytest
 from tests.harness import virtual_run
@@ -12,6 +13,7 @@ from tests.harness.log.support import make_batch, many_records
 from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import BATCH_RECORDS_MIN, LogConfig
+from strandline_broker.wire.compression import Compression
 
 
 def test_a_large_batch_is_staged_after_validation_on_a_thread() -> None:
@@ -36,7 +38,7 @@ def test_a_large_batch_is_staged_after_validation_on_a_thread() -> None:
 def test_a_batch_without_keys_is_rejected_after_deep_validation() -> None:
     async def scenario() -> None:
         bench = Bench()
-        keyless = many_records(50_000, record=b"\x0c\0\0\0\1\1\0")
+        keyless = many_records(50_000, has_keys=False)
         rows = await bench.answer(bench.send(keyless))
         assert rows[0].error_code == ErrorCode.INVALID_RECORD
         assert bench.partitions[0].log.end_offset == 0
@@ -53,7 +55,7 @@ def test_a_batch_without_keys_is_rejected_after_deep_validation() -> None:
 def test_too_many_records_are_rejected_at_once() -> None:
     async def scenario() -> None:
         bench = Bench(LogConfig())
-        pending = bench.send(many_records(BATCH_RECORDS_MIN + 1))
+        pending = bench.send(many_records(BATCH_RECORDS_MIN + 1, record=b"x"))
         assert pending is not None
         assert pending.done
         assert (await bench.answer(pending))[0].error_code == ErrorCode.MESSAGE_TOO_LARGE
@@ -64,7 +66,7 @@ def test_too_many_records_are_rejected_at_once() -> None:
 def test_the_queue_of_batches_awaiting_validation_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         bench = Bench()
-        batch = many_records(20_000)
+        batch = many_records(50_000)
         monkeypatch.setattr(produce, "MAX_LATE_BYTES", len(batch))
         first = bench.send(batch)
         second = bench.send(batch)
@@ -72,7 +74,7 @@ def test_the_queue_of_batches_awaiting_validation_is_limited(monkeypatch: pytest
         assert second.done, "refused, and to be tried again"
         assert (await bench.answer(second))[0].error_code == ErrorCode.REQUEST_TIMED_OUT
         assert (await bench.answer(first))[0].error_code == 0
-        assert (await bench.answer(bench.send(batch)))[0].base_offset == 20_000
+        assert (await bench.answer(bench.send(batch)))[0].base_offset == 50_000
 
     virtual_run.run(scenario())
 
@@ -80,9 +82,45 @@ def test_the_queue_of_batches_awaiting_validation_is_limited(monkeypatch: pytest
 def test_a_request_that_times_out_in_validation_appends_nothing() -> None:
     async def scenario() -> None:
         bench = Bench()
-        pending = bench.send(many_records(20_000))
+        pending = bench.send(many_records(50_000))
         bench.clock.advance(31)
         assert (await bench.answer(pending))[0].error_code == ErrorCode.REQUEST_TIMED_OUT
         assert bench.partitions[0].log.end_offset == 0
+
+    virtual_run.run(scenario())
+
+
+def test_connections_take_turns_in_the_thread() -> None:
+    async def scenario() -> None:
+        bench = Bench(LogConfig())
+        large = make_batch(1, size=2 << 20, compression=Compression.ZSTD)
+        greedy, modest = bench.send(large, large), bench.send(make_batch(1), large)
+        assert (await bench.answer(modest))[1].base_offset == 0
+        assert (await bench.answer(greedy))[1].base_offset == 1
+
+    virtual_run.run(scenario())
+
+
+def test_a_burst_that_has_used_up_its_time_continues_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        bench = Bench()
+        readings = itertools.count(1, 0.03)
+        monkeypatch.setattr(type(bench.clock), "monotonic", lambda _: next(readings))
+        pending = bench.send(make_batch(3), make_batch(3))
+        assert [bench.partitions[index].log.end_offset for index in (0, 1)] == [3, 0]
+        assert [row.error_code for row in await bench.answer(pending)] == [0, 0]
+        assert bench.partitions[1].log.end_offset == 3
+
+    virtual_run.run(scenario())
+
+
+def test_a_malformed_batch_is_logged_and_counted_but_not_stored(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
+        bench, before = Bench(LogConfig()), produce.invalid_batches["INVALID_RECORD"]
+        rows = await bench.answer(bench.send(many_records(1, record=b"noise"), make_batch(3)))
+        assert [row.error_code for row in rows] == [ErrorCode.INVALID_RECORD, 0]
+        assert bench.partitions[0].log.size_bytes == 0
+        assert produce.invalid_batches["INVALID_RECORD"] == before + 1
+        assert "malformed records" in caplog.text
 
     virtual_run.run(scenario())

@@ -8,15 +8,16 @@ from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.cleaner_records import (
-    MAX_PLAIN_KEY_BYTES,
     empty_batch,
     index_keys,
-    key_identity,
     rewrite_batch,
     select_records,
 )
 from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, crc_ok, iter_records, read_header
 from strandline_broker.wire.compression import Compression, decompress
+from strandline_broker.wire.scanner_source import key_identity
+
+MAX_PLAIN_KEY_BYTES = 31
 
 KEYS = st.one_of(st.none(), st.binary(max_size=3), st.binary(min_size=28, max_size=70), st.just(b"x" * 9000))
 VALUES = st.one_of(
@@ -134,7 +135,7 @@ def test_retained_records_are_unchanged(
     assert selection.keyless == sum(record.key is None and record.offset < end for record in records)
     if not expected:
         return
-    written, timestamp = rewrite_batch(content, selection, header, horizon)
+    written, timestamp = rewrite_batch(selection, header, horizon)
     assert list(iter_records(written)) == expected
     assert crc_ok(memoryview(written))
     after = read_header(written)
@@ -173,7 +174,7 @@ def test_log_append_time_stays_with_every_record() -> None:
     header = read_header(batch)
     content, start, stop = inside(batch)
     selection = select_records({b"2": 9}, 4, content, start, stop, header, drop_tombstones=False)
-    written, timestamp = rewrite_batch(content, selection, header, None)
+    written, timestamp = rewrite_batch(selection, header, None)
     assert timestamp == 99
     assert [(record.offset, record.timestamp) for record in iter_records(written)] == [
         (0, 99),

@@ -3,8 +3,17 @@ from __future__ import annotations
 import struct
 
 import pytest
+from tests.harness.log.batch_shapes import (
+    FRAMINGS,
+    MALFORMED_RECORDS,
+    UNUSUAL_RECORDS,
+    batch_at,
+    raw_batch,
+    raw_record,
+)
 from tests.harness.log.support import NOW_MS, make_batch, many_records
 
+from strandline_broker import limits
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import BATCH_RECORDS_MIN, UNPACKED_BYTES_MIN, LogConfig
 from strandline_broker.log.validate import (
@@ -23,7 +32,7 @@ from strandline_broker.wire.batch import (
     read_header,
     set_crc,
 )
-from strandline_broker.wire.compression import Compression
+from strandline_broker.wire.compression import Compression, compress
 from strandline_broker.wire.primitives import encode_varint
 
 
@@ -89,7 +98,6 @@ def test_record_count_and_last_offset_delta_agree(count: int, delta: int) -> Non
     [
         (CONTROL_FLAG, ErrorCode.INVALID_RECORD),
         (TRANSACTIONAL_FLAG, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
-        (LOG_APPEND_TIME_FLAG, ErrorCode.INVALID_TIMESTAMP),
         (5, ErrorCode.UNSUPPORTED_COMPRESSION_TYPE),
     ],
 )
@@ -184,8 +192,9 @@ COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
 
 @pytest.mark.parametrize("config", [LogConfig(), COMPACTED])
 def test_the_record_count_of_a_batch_is_limited(config: LogConfig) -> None:
-    validate_client_batch(memoryview(many_records(BATCH_RECORDS_MIN)), LogConfig(), NOW_MS)
-    assert refused(many_records(BATCH_RECORDS_MIN + 1), config) is ErrorCode.MESSAGE_TOO_LARGE
+    with pytest.raises(DeepValidationRequiredError):
+        validate_client_batch(memoryview(many_records(BATCH_RECORDS_MIN, record=b"x")), config, NOW_MS)
+    assert refused(many_records(BATCH_RECORDS_MIN + 1, record=b"x"), config) is ErrorCode.MESSAGE_TOO_LARGE
     assert config.max_message_bytes // 7 < BATCH_RECORDS_MIN, "what is not compressed always fits"
 
 
@@ -193,7 +202,7 @@ def test_the_record_count_of_a_batch_is_limited(config: LogConfig) -> None:
     "config", [COMPACTED, LogConfig(compression_type="lz4"), LogConfig(message_timestamp_before_max_ms=1000)]
 )
 def test_expensive_validation_is_deferred_to_a_thread(config: LogConfig) -> None:
-    batch = memoryview(many_records(20_000))
+    batch = memoryview(many_records(50_000))
     with pytest.raises(DeepValidationRequiredError) as caught:
         validate_client_batch(batch, config, NOW_MS)
     assert caught.value.config is config
@@ -226,14 +235,76 @@ def test_record_headers_count_too() -> None:
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_deep_validation_checks_whole_records() -> None:
-    for record in (
-        b"\x0c\0\0\0\0\1\2",
-        b"\x0e\0\0\0\0\1\0\0",
-        b"\x0c\0\0\0\0\x10\0",
-        b"\x10\0\0\0\0\1\2\1\1",
-    ):
-        assert refused(many_records(1, record=record), COMPACTED) is ErrorCode.INVALID_RECORD
+@pytest.mark.parametrize("codec", Compression)
+@pytest.mark.parametrize("config", [LogConfig(), LogConfig(compression_type="lz4")])
+def test_every_record_is_validated(codec: Compression, config: LogConfig) -> None:
+    for name, records in MALFORMED_RECORDS.items():
+        batch = raw_batch(compress(codec, records), 2, NOW_MS, attributes=codec)
+        assert refused(batch, config) is ErrorCode.INVALID_RECORD, name
+    for name, records in UNUSUAL_RECORDS.items():
+        batch = raw_batch(compress(codec, records), 2, NOW_MS, attributes=codec)
+        stored, _ = validate_client_batch(memoryview(batch), config, NOW_MS)
+        assert [record.offset for record in iter_records(stored)] == [0, 1], name
+
+
+@pytest.mark.parametrize("name", FRAMINGS)
+def test_only_framings_that_java_reads_are_accepted(name: str) -> None:
+    codec, payload, is_valid = FRAMINGS[name]
+    batch = raw_batch(payload, 2, NOW_MS, attributes=codec)
+    if is_valid:
+        validate_client_batch(memoryview(batch), LogConfig(), NOW_MS)
+    else:
+        assert refused(batch) is ErrorCode.INVALID_RECORD
+    if is_valid or name in ("linked lz4 blocks", "two lz4 frames"):
+        assert len(list(iter_records(batch))) == 2, "a stored batch stays readable"
+
+
+@pytest.mark.parametrize("claimed_ms", [-1, NOW_MS - 9, NOW_MS + 10**9])
+@pytest.mark.parametrize("config", [LogConfig(), LogConfig(compression_type="gzip")])
+def test_the_largest_timestamp_comes_from_the_records(claimed_ms: int, config: LogConfig) -> None:
+    batch = batch_at(NOW_MS - 5, NOW_MS, NOW_MS - 9, max_timestamp=claimed_ms, codec=Compression.LZ4)
+    stored, header = validate_client_batch(memoryview(batch), config, NOW_MS)
+    assert crc_ok(stored)
+    assert header == read_header(stored)
+    assert read_header(stored).max_timestamp == NOW_MS
+    assert (
+        refused(batch_at(NOW_MS, NOW_MS + 10**9, max_timestamp=claimed_ms), config)
+        is ErrorCode.INVALID_TIMESTAMP
+    )
+
+
+def test_a_producers_log_append_time_flag_is_cleared() -> None:
+    batch = raw_batch(raw_record(), 1, NOW_MS, attributes=LOG_APPEND_TIME_FLAG)
+    assert refused(batch, LogConfig(message_timestamp_type="LogAppendTime")) is ErrorCode.INVALID_TIMESTAMP
+    stored, _ = validate_client_batch(memoryview(batch), LogConfig(), NOW_MS)
+    assert stored == raw_batch(raw_record(), 1, NOW_MS)
+
+
+def test_the_decompressed_size_of_a_record_can_be_limited() -> None:
+    def compressed(value_bytes: int) -> bytearray:
+        return many_records(1, record=raw_record(value=bytes(value_bytes)))
+
+    config = LogConfig(max_decompressed_message_bytes=50)
+    validate_client_batch(memoryview(compressed(43)), config, NOW_MS)
+    validate_client_batch(memoryview(make_batch(1, size=1000)), config, NOW_MS)
+    assert refused(compressed(44), config) is ErrorCode.INVALID_RECORD
+    with pytest.raises(KafkaError, match=r"INVALID_RECORD.*max\.decompressed"):
+        validate_records(memoryview(compressed(UNPACKED_BYTES_MIN)), config, NOW_MS)
+
+
+def test_a_default_topic_accepts_and_counts_a_batch_beyond_the_limit() -> None:
+    batch = memoryview(many_records(1, record=raw_record(value=bytes(UNPACKED_BYTES_MIN))))
+    before = limits.reached["unvalidated_batch"]
+    assert validate_records(batch, LogConfig(), NOW_MS) is batch
+    assert limits.reached["unvalidated_batch"] == before + 1
+
+
+def test_many_empty_blocks_are_not_read_on_the_event_loop() -> None:
+    payload = compress(Compression.GZIP, b"") * 5000 + compress(Compression.GZIP, raw_record())
+    batch = memoryview(raw_batch(payload, 1, NOW_MS, attributes=Compression.GZIP))
+    with pytest.raises(DeepValidationRequiredError):
+        validate_client_batch(batch, COMPACTED, NOW_MS)
+    assert validate_records(batch, COMPACTED, NOW_MS) is batch
 
 
 def test_config_from_topic_config() -> None:

@@ -1,0 +1,74 @@
+"""The record scanner. Every input goes through both of its forms, which must agree.
+
+The fuzzer sees the coverage of the uncompiled form, and so also reaches every branch of the compiled one.
+"""
+
+from __future__ import annotations
+
+import random
+
+from tests.fuzz.target import Target, split
+from tests.harness.log.batch_shapes import FRAMINGS, UNUSUAL_RECORDS, random_records, raw_batch
+
+from strandline_broker.errors import DecodeError, KafkaError
+from strandline_broker.log.config import LONG_MAX, LogConfig
+from strandline_broker.log.validate import validate_records
+from strandline_broker.wire import scanner, scanner_source
+from strandline_broker.wire.batch import crc_ok, read_header, scan_batch
+
+_NOW_MS = 1_700_000_000_000
+_BASES = (_NOW_MS, -1, LONG_MAX, -LONG_MAX - 1)
+_PUBLIC_FIELDS = [name for name in vars(scanner_source.Scanner(b"", 0, 0, 0, 0)) if not name.startswith("_")]
+_CONFIGS = (
+    LogConfig(cleanup_policy=frozenset({"compact"})),
+    LogConfig(compression_type="lz4", message_timestamp_before_max_ms=1000),
+    LogConfig(max_decompressed_message_bytes=100),
+)
+
+
+def outcomes(form: type[scanner.Scanner], data: bytes) -> list[object]:
+    """Return the result or error of every method, and the fields after it. The first four bytes choose the arguments."""
+    (count, base_index, limit, step), records = split(data, 4)
+    base = _BASES[base_index % len(_BASES)]
+    pause = (lambda: step) if step else None
+    latest: dict[bytes, int] = {}
+    calls = {
+        "advance": (),
+        "validate": (count - 1 + base_index // 128, limit, pause),
+        "search": (_NOW_MS + limit, step % 3, count, pause),
+        "index_keys": (records, latest, limit, base, 0),
+        "select": (records, latest, base, _NOW_MS + limit, step % 2 == 1),
+        "rebase": (records, LONG_MAX >> limit),
+    }
+    results: list[object] = [latest]
+    for method, arguments in calls.items():
+        instance = form(records, 0, len(records), count, base)
+        try:
+            result = getattr(instance, method)(*arguments)
+        except DecodeError as error:
+            result = repr(error)
+        results.append((method, result, [getattr(instance, name) for name in _PUBLIC_FIELDS]))
+    return results
+
+
+def both_forms(data: bytes) -> None:
+    assert outcomes(scanner.Scanner, data) == outcomes(scanner_source.Scanner, data)
+
+
+def produced_batch(data: bytes) -> None:
+    """Whatever the leader accepts can be read back, and has its largest timestamp in the header."""
+    (codec, count, config_index), payload = split(data, 3)
+    batch = raw_batch(payload, count + 1, _NOW_MS, attributes=codec % 5)
+    stored = validate_records(memoryview(batch), _CONFIGS[config_index % len(_CONFIGS)], _NOW_MS)
+    records = scan_batch(stored)
+    records.validate(count, LONG_MAX, None)
+    assert crc_ok(stored)
+    assert read_header(stored).max_timestamp == records.max_timestamp
+
+
+_RECORD_SEEDS = (*UNUSUAL_RECORDS.values(), random_records(random.Random(1), 2))
+_BATCH_SEEDS = [bytes((codec, 1, 0)) + payload for codec, payload, is_valid in FRAMINGS.values() if is_valid]
+SCANNER_TARGETS = (
+    Target("scanner", both_forms, (), tuple(b"\2\0\x09\1" + records for records in _RECORD_SEEDS)),
+    Target("produced-batch", produced_batch, (KafkaError,), (*_BATCH_SEEDS, b"\0\1\0" + _RECORD_SEEDS[0])),
+)
