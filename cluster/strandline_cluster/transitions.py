@@ -18,7 +18,7 @@ moves between these states:
     in sync ──fence, step_down or shrink_isr, ISR falls below the minimum──▶ eligible (ELR)
     eligible ──grow_isr──▶ in sync
     eligible ──the ISR is back at the minimum──▶ outside
-    in sync or eligible ──its log generation changed──▶ outside
+    in sync or eligible ──its log generation changed, or disqualify: its log lacks records──▶ outside
 
 **Elections.** Whenever Leases change, the controller calls `react`, which combines `fence` and `elect` in one change. A
 partition moves between these states:
@@ -60,6 +60,8 @@ from strandline_cluster.model import (
 )
 
 Live = Mapping[int, BrokerIdentity]
+LOST_GENERATION = 1 << 53
+"""The generation of a last ISR member whose log has lost records. No broker has it, so the entry elects no leader."""
 
 
 class FollowerProgress(NamedTuple):
@@ -533,6 +535,41 @@ def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules
         if broker.broker_id == successor and not broker.draining:
             return _led_by(state, broker, rules)
     return state
+
+
+def yield_leadership(
+    state: PartitionState, successor: int, *, live: Live, min_isr: int, rules: Rules = RULES
+) -> PartitionState:
+    """Return the partition led by a live ISR member that has a longer log than the leader, even if that member drains.
+
+    The leader leaves the ISR, so that it is not elected again before it has caught up.
+    """
+    for broker in _candidates(state, state.isr, live, rules):
+        if broker.broker_id == successor:
+            others = [ref for ref in state.isr if ref.broker_id != state.leader]
+            return _led_by(with_isr(state, others, min_isr=min_isr, rules=rules), broker, rules, like=state)
+    return state
+
+
+def is_eligible(state: PartitionState, ref: ReplicaRef) -> bool:
+    """Whether a clean election may choose this replica, so that the partition relies on its log."""
+    return ref in state.isr or ref in state.elr
+
+
+def disqualify(state: PartitionState, broker_id: int, *, min_isr: int) -> PartitionState:
+    """Return the partition in a new epoch in which a broker neither leads nor is eligible, because its log lacks records.
+
+    The new epoch is needed even if the broker is not eligible now. It fences the fetches that reported the former log, on
+    which the leader could add the broker to the ISR.
+    """
+    lost = [ref for ref in (*state.isr, *state.elr) if ref.broker_id == broker_id]
+    members = [ref for ref in state.isr if ref not in lost]
+    if state.isr and not members:
+        members = [ReplicaRef(broker_id, LOST_GENERATION)]
+    new = with_isr(state, members, min_isr=min_isr, lost=lost)
+    if state.leader == broker_id:
+        new = depose(new)
+    return replace(new, leader_epoch=state.leader_epoch + 1, partition_epoch=state.partition_epoch + 1)
 
 
 def _ref(broker: BrokerIdentity) -> ReplicaRef:

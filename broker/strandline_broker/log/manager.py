@@ -7,6 +7,9 @@ a clean shutdown and the next start.
 A topic name can be reused, a topic id cannot, so a directory belongs to the topic id that is recorded in it. The log of a
 deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, and is deleted only when its id is purged.
 
+A log is *lost* if it ends below its recovery point, or if its directory is missing. The checkpoint keeps that recovery
+point until `forget_losses`, so every start finds the loss again until the cluster store has it (design section 11.2).
+
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
 call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
 methods run on the event loop.
@@ -44,6 +47,7 @@ from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, File
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
+    DIVERGED_DIR_SUFFIX,
     LOG_SUFFIX,
     PARTITION_METADATA,
     file_name,
@@ -116,6 +120,12 @@ class LogManager:
         # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
         self._unique_ids = 0
+        # The topic id of each `-diverged` directory.
+        self._diverged: dict[str, UUID] = {}
+        self.lost: dict[TopicPartition, int] = {}
+        """The offset that each lost log had reached."""
+        self.missing: set[TopicPartition] = set()
+        """The lost logs that have no directory, and so no topic id, until `recreate_missing`."""
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
         self.cleaned: dict[TopicPartition, int] = {}
@@ -144,7 +154,7 @@ class LogManager:
         self._names_lock = threading.Lock()
         self.checkpoint_round = 0
         self.names_round = 0
-        """Incremented whenever a log gives up its name."""
+        """Incremented whenever a log gives up its name or its recorded offsets."""
 
     def _path(self, name: str) -> str:
         return f"{self._root}/{name}" if self._root else name
@@ -169,6 +179,7 @@ class LogManager:
         # A new log must not inherit the checkpoint entries of a deleted log with the same name.
         keys = {name: parse_log_directory(name) or parse_hidden_directory(name) for name in names}
         present = {key for key in keys.values() if key is not None}
+        self._find_missing(present)
         self._recovery_points = self._read_offsets(RECOVERY_POINTS, present)
         self._starts = self._read_offsets(LOG_STARTS, present)
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
@@ -186,6 +197,8 @@ class LogManager:
         for name, key in keys.items():
             if name.endswith(DELETE_DIR_SUFFIX):
                 self._remove_in_background(self._path(name))
+            if name.endswith(DIVERGED_DIR_SUFFIX):
+                self._note_diverged(name)
             if key is None:
                 continue
             config = config_of(key[0]) if config_of is not None else LogConfig()
@@ -194,6 +207,21 @@ class LogManager:
             except (OSError, KafkaError, CorruptCheckpoint) as error:
                 logger.error("cannot open %s: %s", name, error)
                 self.offline[key] = str(error)
+
+    def _find_missing(self, present: set[TopicPartition]) -> None:
+        # With `flush: Replicated`, a log may have a high watermark long before its first sync.
+        for name in (HIGH_WATERMARKS, RECOVERY_POINTS):
+            with suppress(CorruptCheckpoint):  # `_read_offsets` reports it
+                offsets = read_offsets(self._disk, self._path(name))
+                self.lost |= {key: offset for key, offset in offsets.items() if offset and key not in present}
+        self.missing = set(self.lost)
+
+    def _note_diverged(self, name: str) -> None:
+        try:
+            if (topic_id := self._read_topic_id(self._path(name))) is not None:
+                self._diverged[name] = topic_id
+        except (OSError, CorruptCheckpoint) as error:
+            logger.warning("%s will not be purged with its topic: %s", name, error)
 
     def _consume_clean_shutdown_marker(self) -> bool:
         path = self._path(CLEAN_SHUTDOWN)
@@ -211,7 +239,7 @@ class LogManager:
             if name == LOG_STARTS:
                 offsets = self._checked_starts(offsets)
             kept = {key: offset for key, offset in offsets.items() if key in present}
-            if len(kept) < len(offsets):
+            if len(kept) < len(offsets) or (name == RECOVERY_POINTS and self.lost):
                 # Rewrite the file now. Otherwise a crash before the next checkpoint could apply it to a new log.
                 self.write_offsets(name, kept)
             return kept
@@ -250,6 +278,9 @@ class LogManager:
             high_watermark=self._high_watermarks.get(key, 0),
             names_synced=names_synced,
         )
+        if log.recovery.lost_synced:
+            self.lost.setdefault(key, log.recovery.recovery_point)
+            self._high_watermarks.pop(key, None)  # an old copy may end with records that were never committed
         cleaned = self.cleaned.get(key, 0)
         if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
             log.compaction.cover_untracked_cleaning(cleaned)
@@ -274,10 +305,75 @@ class LogManager:
         except FileNotFoundError:
             return None
 
-    @property
-    def lost_synced(self) -> list[Log]:
-        """The logs that ended below their recovery point, which calls for a new volume generation (design 3.2)."""
-        return [log for log in self if log.recovery.lost_synced]
+    # -- lost and diverged logs ------------------------------------------------------------------------------
+
+    def recreate_missing(self, topic_ids: Mapping[TopicPartition, UUID]) -> None:
+        """Give each `missing` log in `topic_ids` an empty directory, and forget the others. Blocks. Raises DiskError."""
+        for key in sorted(self.missing):
+            if key in topic_ids and not self._was_renamed(key, topic_ids[key]):
+                logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
+                self._recreate(key, topic_ids[key])
+        self.forget_losses(tuple(self.missing))
+
+    def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
+        """Return whether a missing log is in another directory, because a crash came before the next checkpoint."""
+        for other, other_id in self._topic_ids.items():
+            if other[1] != key[1]:
+                continue
+            if other_id == topic_id:
+                return True
+            # The log of an earlier topic with this name is hidden, but a checkpoint has no entry for that directory.
+            is_listed = other in self._recovery_points and other in self._high_watermarks
+            if other == hidden_log_key(*key, other_id) and not is_listed:
+                log = self.logs.get(other)
+                if log is None or log.end_offset > 0:
+                    return True
+        return False
+
+    def _recreate(self, key: TopicPartition, topic_id: UUID) -> None:
+        self._rewrite_stale_checkpoints()
+        directory = self._path(log_directory(*key))
+        self._names_dirty = True
+        self._disk.makedirs(directory)
+        self._disk.write_atomic(f"{directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id))
+        self._topic_ids[key] = topic_id
+        self.missing.remove(key)
+
+    def forget_losses(self, keys: Collection[TopicPartition]) -> None:
+        """Durably accept that these lost logs end where they do now. Blocks. Raises DiskError."""
+        with self.checkpoint_lock:
+            self.names_round += 1  # an earlier snapshot may have the former offsets
+            forgotten = {key: self.lost.pop(key) for key in keys if key in self.lost}
+        try:
+            self.checkpoint().write()
+        except OSError:
+            self.lost |= forgotten
+            raise
+        self.missing.difference_update(keys)
+
+    def move_diverged(self, topic_id: UUID, partition: int) -> str | None:
+        """Move a log to a `-diverged` directory, and leave an empty, lost log in its place. Blocks. Raises DiskError.
+
+        Returns the name of the directory, or None if this broker has no such log. No partition may be using the log.
+        """
+        keys = (key for key, held in self._topic_ids.items() if (held, key[1]) == (topic_id, partition))
+        if (key := next(keys, None)) is None:
+            return None
+        if (log := self.logs.get(key)) is not None:
+            with log.changes.inline():
+                self.set_aside(*key)
+        # With a recovery point above zero, a start after the rename finds the loss.
+        self.lost[key] = max(self._recovery_points.get(key, 0), 1)
+        self.checkpoint().write()
+        name = log_directory(*key)
+        topic, _ = parse_renamed_directory(name) or key
+        target = renamed_directory(topic, partition, self._next_unique_id(), DIVERGED_DIR_SUFFIX)
+        self._disk.rename(self._path(name), self._path(target))
+        self._diverged[target] = topic_id
+        self.missing.add(key)
+        self._forget([key])
+        self._recreate(key, topic_id)
+        return target
 
     # -- logs by name ----------------------------------------------------------------------------------------
 
@@ -444,6 +540,7 @@ class LogManager:
                 self._last_epochs,
                 self._high_watermarks,
                 self.cleaned,
+                self.lost,
             ):
                 if old in offsets:
                     offsets[new] = offsets.pop(old)
@@ -493,14 +590,17 @@ class LogManager:
 
     def held(self, topic_ids: Iterable[UUID]) -> list[UUID]:
         """Return the ids in `topic_ids` for which this broker has a log."""
-        known = set(self._topic_ids.copy().values())
+        known = {*self._topic_ids.copy().values(), *self._diverged.copy().values()}
         return [topic_id for topic_id in topic_ids if topic_id in known]
 
     def purge(self, topic_id: UUID) -> bool:
-        """Permanently delete all logs of a topic, including hidden ones. Return whether all were deleted.
+        """Permanently delete all logs of a topic, including hidden and diverged ones. Return whether all were deleted.
 
         A log that cannot be deleted is reported and does not affect the others. The next call retries it.
         """
+        for name in [name for name, held in self._diverged.items() if held == topic_id]:
+            del self._diverged[name]
+            self._remove_in_background(self._path(name))
         return self.delete([key for key, held in self._topic_ids.copy().items() if held == topic_id])
 
     def delete(self, keys: Collection[TopicPartition]) -> bool:
@@ -560,6 +660,8 @@ class LogManager:
             self._last_epochs.pop(key, None)
             self._high_watermarks.pop(key, None)
             self.offline.pop(key, None)
+            if key not in self.missing:
+                self.lost.pop(key, None)
         with self.checkpoint_lock:
             self.names_round += 1
             for key in self.cleaned.keys() & keys:
@@ -679,6 +781,8 @@ class LogManager:
 
         Offset 0 is the default and is omitted, so creating and deleting empty logs causes no writes.
         """
+        if name == RECOVERY_POINTS:
+            offsets = {**offsets, **self.lost}
         offsets = {key: offset for key, offset in offsets.items() if offset or name == CLEANER_OFFSETS}
         # The cached copy is removed during the write, because the file's contents are unknown after a failure.
         if self._written.pop(name, None) != offsets:

@@ -40,6 +40,8 @@ SPARE_PREFIX = "spare-segment-"
 
 DELETE_DIR_SUFFIX = "-delete"
 STRAY_DIR_SUFFIX = "-stray"
+DIVERGED_DIR_SUFFIX = "-diverged"
+"""Strandline's own: a log with committed records that its partition has lost. No broker opens it."""
 MAX_NAME_BYTES = 255
 """The file name limit of common file systems."""
 _HIDDEN_PREFIX = "+"  # not legal in a topic name

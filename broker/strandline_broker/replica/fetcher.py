@@ -11,6 +11,7 @@ delay the others.
 |---|---|
 | records | append them unchanged |
 | a diverging epoch | durably truncate the log to the point of divergence (KIP-595) |
+| the same, below the follower's high watermark | keep the records, unless `replica.old_logs` allows their loss |
 | OFFSET_OUT_OF_RANGE, below the leader's log start | discard the log and restart at the leader's log start |
 | OFFSET_MOVED_TO_TIERED_STORAGE | discard the log and restart after the records in the bucket |
 | a tombstone or marker beyond this log's end was removed | discard the log and fetch it again (`replica.compaction`) |
@@ -30,7 +31,7 @@ import contextlib
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
@@ -61,6 +62,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 FetchKey = tuple[bytes, int]
 """(topic id, partition)"""
+TruncationGuard: TypeAlias = "Callable[[Partition, int, int], bool]"
+"""Returns whether a follower may truncate to an offset below its high watermark, given the leader's high watermark."""
 FETCH_VERSION = 17
 _FIRST_DELAY_S = 0.01
 _SLOW_SYNC_S = 0.1
@@ -144,6 +147,8 @@ class Fetchers:
         self._loop = loop
         self._rng = rng
         self.counters = FetchCounters()
+        self.may_truncate: TruncationGuard = _never
+        """Set it before the first partition is followed."""
         self._fetchers: dict[int, LeaderFetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._leader_of: dict[FetchKey, int] = {}
@@ -181,6 +186,7 @@ class Fetchers:
                 counters=self.counters,
                 bootstrap=self._bootstrap,
                 reports_gaps=partial(self._reports_gaps, leader_id),
+                may_truncate=self.may_truncate,
             )
             self._tasks[leader_id] = self._loop.create_task(fetcher.run(), name=f"fetch-from-{leader_id}")
             self._tasks[leader_id].add_done_callback(_log_task_failure)
@@ -239,6 +245,10 @@ class Fetchers:
         self._leader_of.clear()
 
 
+def _never(*_: object) -> bool:
+    return False
+
+
 def _log_task_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
         logger.critical("%s failed", task.get_name(), exc_info=task.exception())
@@ -264,10 +274,12 @@ class LeaderFetcher:
         counters: FetchCounters | None = None,
         bootstrap: TierBootstrap | None = None,
         reports_gaps: Callable[[], bool] = lambda: False,
+        may_truncate: TruncationGuard = _never,
     ) -> None:
         """`reports_gaps` returns whether the leader's version sends compaction offsets that cover all its gaps."""
         self.leader_id = leader_id
         self._reports_gaps = reports_gaps
+        self._may_truncate = may_truncate
         self._counters = counters if counters is not None else FetchCounters()
         self._own = own
         self._connect = connect
@@ -571,8 +583,7 @@ class LeaderFetcher:
             return
         try:
             if row.diverging is not None:
-                _truncate_diverging(partition, *row.diverging)
-                followed.requested = False  # the next request checks the shorter log for gaps
+                self._truncate_diverging(followed, row.diverging, row.high_watermark)
             elif row.compaction is not None and missed_removal(
                 partition.log, row.compaction, followed.epoch, row.tier
             ):
@@ -615,6 +626,24 @@ class LeaderFetcher:
             return
         followed.backoff.reset()
         self._throttle(followed)
+
+    def _truncate_diverging(
+        self, followed: _Followed, diverging: tuple[int, int], leader_high_watermark: int
+    ) -> None:
+        partition = followed.partition
+        offset = truncation_offset(partition.log, *diverging)
+        drops_committed = max(offset, partition.log.start_offset) < partition.high_watermark
+        if drops_committed and not self._may_truncate(partition, offset, leader_high_watermark):
+            self._retry_later(followed)
+            return
+        logger.info(
+            "%r: truncating to %d because the log diverges from the leader's in epoch %d",
+            partition,
+            offset,
+            diverging[0],
+        )
+        partition.truncate_to(offset)
+        followed.requested = False  # the next request checks the shorter log for gaps
 
     def _learn_tier(self, followed: _Followed, update: TierUpdate, sent_at: float) -> None:
         # Date the reported ages from the request, so that a delayed response cannot make records look younger.
@@ -758,17 +787,6 @@ class _Followed:
         """The log start in the last fetch entry. Local retention moves the log start without notifying the fetcher."""
         self.min_fetch_offset = 0
         """The leader's log start if it lies inside a batch, because the leader rejects lower offsets."""
-
-
-def _truncate_diverging(partition: Partition, leader_epoch: int, leader_end: int) -> None:
-    offset = truncation_offset(partition.log, leader_epoch, leader_end)
-    logger.info(
-        "%r: truncating to %d because the log diverges from the leader's in epoch %d",
-        partition,
-        offset,
-        leader_epoch,
-    )
-    partition.truncate_to(offset)
 
 
 def truncation_offset(log: Log, leader_epoch: int, leader_end: int) -> int:

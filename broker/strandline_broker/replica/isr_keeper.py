@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
     from strandline_broker.replica.leadership import Leadership
+    from strandline_broker.replica.old_logs import OldLogs
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.model import BrokerIdentity, PartitionSet
@@ -66,7 +67,7 @@ _PAUSE_S = 0.001
 
 
 class _Change(NamedTuple):
-    """The new state of one partition. `partition` is None if its log could not be opened."""
+    """The new state of one partition. `partition` is None if its log could not be opened, or for `OldLogs`."""
 
     partition: Partition | None
     state: PartitionState
@@ -80,7 +81,8 @@ class IsrKeeper:
     """The task that maintains the ISRs of the partitions that this broker leads.
 
     `led` yields the partitions that this broker leads or must step down from, optionally restricted to given keys.
-    `unusable` yields the partitions that it should lead but whose logs it cannot use.
+    `unusable` yields the partitions that it should lead but whose logs it cannot use. `old_logs` proposes changes for
+    partitions that it does not lead, and `on_disqualified` is called when the store no longer relies on a lost log.
     """
 
     def __init__(
@@ -95,7 +97,11 @@ class IsrKeeper:
         persist: Callable[[bytes], None],
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         unusable: Callable[[], Iterable[TopicIdPartition]] = tuple,
+        old_logs: OldLogs | None = None,
+        on_disqualified: Callable[[], None] = lambda: None,
     ) -> None:
+        self._old_logs = old_logs
+        self._on_disqualified = on_disqualified
         self._unusable = unusable
         self._store = store
         self._view = view
@@ -173,6 +179,8 @@ class IsrKeeper:
         live = live_brokers(self._view)
         # Step-downs go first because they need no disk write, and a disk failure may be their cause.
         stepped_down = await self._write_all(self._step_downs(live, keys))
+        if old_log_changes := self._old_log_changes(live, keys):
+            stepped_down &= await self._write_all(old_log_changes)
         due: _Due = {}
         candidates = list(self._led() if keys is None else self._led(keys))
         if keys is None:
@@ -212,6 +220,27 @@ class IsrKeeper:
             if partition is None and state.leader in new.isr_ids:
                 continue  # this broker would be reelected endlessly
             due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(partition, new)
+        return due
+
+    def _old_log_changes(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
+        """Return the changes that keep old logs from leading. None of them adds an ISR member, so none is an attempt."""
+        due: _Due = {}
+        if self._old_logs is None:
+            return due
+        overdue_before = self._clock.monotonic() - self._lag_max_s()
+        for key in self._old_logs.pending():
+            if keys is not None and key not in keys:
+                continue
+            topic = self._view.visible_or_hidden(key[0])
+            slice_ = topic.partition_set(key[1]) if topic is not None else None
+            if slice_ is None:
+                continue
+            state = slice_.partition(key[1])
+            new = self._old_logs.propose(
+                key, state, live=live, min_isr=slice_.min_insync_replicas, overdue_before=overdue_before
+            )
+            if new is not state:
+                due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(None, new)
         return due
 
     async def _write_all(self, due: _Due) -> bool:
@@ -327,8 +356,15 @@ class IsrKeeper:
             return False
         finally:
             self._writing -= keys
-        self._stored |= {(slice_.topic_id, index): change.state for index, change in changes.items()}
+        self._record_stored(slice_, changes)
+        return True
+
+    def _record_stored(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
         for index, (_, state) in changes.items():
+            key = (slice_.topic_id, index)
+            self._stored[key] = state
+            if self._old_logs is not None and self._old_logs.note_stored(key, slice_.partition(index), state):
+                self._on_disqualified()
             before, after = len(slice_.partition(index).isr), len(state.isr)
             self.shrinks += max(0, before - after)
             self.expansions += max(0, after - before)
@@ -343,7 +379,6 @@ class IsrKeeper:
                 list(state.isr_ids),
                 state.partition_epoch,
             )
-        return True
 
     def _record_unknown_outcome(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
         """Remember that these changes may have been stored. They are attempts, so `MAX_ATTEMPTS` limits their number."""

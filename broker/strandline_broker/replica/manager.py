@@ -12,7 +12,7 @@ Hidden partitions (design section 6.3) have the same roles as visible ones. They
 `partition` and iteration, so no client request reaches them.
 
 A log that cannot be opened does not affect other logs. Its partition returns KAFKA_STORAGE_ERROR, and `UnopenedLogs`
-schedules the retries.
+schedules the retries. A log that may be older than the cluster state assumes must pass the checks of `replica.old_logs`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import DamageWatcher
 from strandline_broker.log.manager import NewLog
 from strandline_broker.log.names import hidden_log_key
+from strandline_broker.problems import Tier
 from strandline_broker.replica.compaction import prepare_adoption
 from strandline_broker.replica.former_copies import may_delete
-from strandline_broker.replica.partition import Partition, Recovery, recovery_of
+from strandline_broker.replica.old_logs import LogPosition, OldLogs, Truncation, judge_truncation
+from strandline_broker.replica.partition import FlushMode, Partition, Recovery, recovery_of
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.seams.threads import quick_switches
 from strandline_cluster.formats import FORMAT_5
@@ -52,7 +54,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.former_copies import FormerCopies
     from strandline_broker.replica.isr_keeper import TopicIdPartition
-    from strandline_broker.replica.partition import FlushMode
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.model import PartitionState
     from strandline_cluster.view import ClusterCache, ClusterView, TopicView
@@ -85,6 +86,9 @@ _Wanted: TypeAlias = "tuple[TopicView, int, PartitionState]"
 class ReplicaManager:
     """Opens, promotes, demotes and purges the partitions that have a replica here."""
 
+    request_reconcile: Callable[[], None] | None = None
+    """Schedules a call of `reconcile` although the view is unchanged."""
+
     def __init__(
         self,
         *,
@@ -111,14 +115,14 @@ class ReplicaManager:
         """
         self._broker_id, self._has_bucket = broker_id, has_bucket
         # After a clean stop, the last incarnation's leaderships may be resumed in the same epoch (ADR 0001).
-        self._incarnations = {incarnation, resumable_incarnation or incarnation}
+        self._incarnation, self._resumable_incarnation = incarnation, resumable_incarnation
         self._own_ref = ReplicaRef(broker_id, generation)
         self._view, self._logs = view, logs
-        self._fetchers = fetchers
-        self._clock = clock
-        self._flush = flush
-        self._attempts = attempts
-        self._former_copies = former_copies
+        self._fetchers, self._clock, self._flush = fetchers, clock, flush
+        self._attempts, self._former_copies = attempts, former_copies
+        self.old_logs = OldLogs(self._own_ref)
+        self._to_set_aside: dict[TopicIdPartition, None] = {}
+        self._overruled_epochs: dict[TopicIdPartition, int] = {}
         self._run_blocking, self._open_blocking = run_blocking, open_blocking or run_blocking
         self._persist_view = persist_view
         self._persisted_version = -1
@@ -130,7 +134,7 @@ class ReplicaManager:
         self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
-        """Called when a led partition has a change for the store. Set it before partitions are opened."""
+        """Called when a partition has a change for the store. Set it before partitions are opened."""
         self.damage_watcher, self.promotions = DamageWatcher(), Promotions(clock)
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions each broker replicates from this one, and the replica lists included in that count.
@@ -291,6 +295,7 @@ class ReplicaManager:
             or partition.log.failed
             or not partition.may_lead_in(state.leader_epoch)
             or (topic.topic_id, index) in self._lost
+            or self.old_logs.is_lost((topic.topic_id, index))
             or (topic.topic_id, index) in self._former_copies
         )
 
@@ -346,6 +351,132 @@ class ReplicaManager:
                 self._retired = leaving_round
             return leaving_round
 
+    # -- old logs ------------------------------------------------------------------------------------------------------
+
+    async def recreate_missing_logs(self) -> None:
+        """Treat the missing logs that the view assigns to this broker as lost. Raises OSError.
+
+        Call it while the view has the saved state, because a missing log is known only by its name, which may be reused.
+        """
+        if not self._logs.missing:
+            return
+        topic_ids = {
+            _assigned_log_key(topic, index): topic.topic_id
+            for topic in (*self._view.topics.values(), *self._view.hidden_topics.values())
+            for index, _ in topic.partitions_on(self._broker_id)
+        }
+        await self._run_blocking(partial(self._logs.recreate_missing, topic_ids))
+
+    async def _resume_lost_logs(self) -> None:
+        """Give a role to each lost log on which the persisted cluster state no longer relies. Raises OSError."""
+        keys = [
+            key
+            for key, epoch in self.old_logs.disqualified().items()
+            if self._wanted[key][2].leader_epoch >= epoch
+        ]
+        if not keys:
+            return
+        await self._run_blocking(
+            partial(self._logs.forget_losses, [_log_key(self._open[key]) for key in keys])
+        )
+        for key in keys:
+            self.old_logs.forget(key)
+            self._due[key] = None
+        await self._apply_all_roles()
+
+    def _check_candidate(self, key: TopicIdPartition, partition: Partition, state: PartitionState) -> bool:
+        """Return whether an elected replica may lead now. An unproven log is first compared with those of the ISR."""
+        if (
+            partition.is_proven
+            or (partition.is_leader and partition.leader_epoch == state.leader_epoch)
+            or state.leader_epoch == 0  # no earlier leader has written anything
+            # A resumed epoch must not wait, because the store may be unavailable.
+            or state.leader_incarnation != self._incarnation
+        ):
+            return True
+        position = LogPosition(partition.log.last_epoch, partition.log.end_offset)
+        return self.old_logs.check_candidate(key, state, position, self._clock.monotonic())
+
+    def note_follower_log(
+        self, partition: Partition, leader_epoch: int, follower: ReplicaRef, position: LogPosition
+    ) -> None:
+        """Record a fetch for a partition that this broker does not lead, because the replica may be a candidate."""
+        key = (UUID(bytes=partition.topic_id), partition.index)
+        _, _, state = self._wanted[key]
+        if leader_epoch == state.leader_epoch and self.old_logs.note_position(key, state, follower, position):
+            self._due[key] = None
+            self.reconcile_soon()
+
+    def guard_truncation(self, partition: Partition, offset: int, leader_high_watermark: int) -> bool:
+        """Return whether a follower may truncate committed records. If it may not, begin to resolve the conflict."""
+        key = (UUID(bytes=partition.topic_id), partition.index)
+        topic, index, state = self._wanted[key]
+        slice_ = topic.partition_set(index)
+        if slice_ is None or state.leader_epoch != partition.leader_epoch:
+            return False  # the partition is about to get another role
+        allows_loss = slice_.unclean_leader_election or (
+            self._flush is FlushMode.REPLICATED and effective_min_isr(slice_.min_insync_replicas, state) == 1
+        )
+        verdict = judge_truncation(
+            state, self._own_ref, allows_loss=allows_loss, leader_has_committed=leader_high_watermark > offset
+        )
+        if verdict is Truncation.ALLOW:
+            return True
+        logger.error(
+            "%r: the leader lacks the committed offsets %d to %d",
+            partition,
+            offset,
+            partition.high_watermark - 1,
+        )
+        if verdict is Truncation.DISQUALIFY_LEADER:
+            self.old_logs.note_old_leader(key, state.leader_epoch)
+            partition.request_store_update()
+        else:
+            self._to_set_aside[key] = None
+            self.reconcile_soon()
+        return False
+
+    async def overrule(
+        self, *, truncate: Collection[TopicIdPartition], set_aside: Collection[TopicIdPartition]
+    ) -> None:
+        """Give up the records of a history that a recovery has rejected. Raises OSError, KafkaError.
+
+        The logs in `truncate` are durably cut at their high watermarks. Those in `set_aside` move to `-diverged`
+        directories, and count as lost. All these replicas have no role until a higher leader epoch.
+        """
+        async with self._reconciling:
+            partitions = {key: self._open[key] for key in truncate if key in self._open}
+            for key, partition in partitions.items():
+                self._overruled_epochs[key] = self._wanted[key][2].leader_epoch
+                self._fetchers.unfollow(partition)
+                partition.step_down()
+            self._notify_roles(partitions)
+            for partition in partitions.values():
+                partition.truncate_to(partition.high_watermark)
+            for partition in partitions.values():
+                await partition.log.changes.wait()
+                if partition.log.failed:
+                    raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, partition.log.failed)
+            self._to_set_aside.update(dict.fromkeys(set_aside))
+            await self._move_diverged_logs()
+        self.reconcile_soon()
+
+    async def _move_diverged_logs(self) -> None:
+        keys = list(self._to_set_aside)
+        self._close([key for key in keys if key in self._open])
+        self._notify_roles(keys)
+        await self._finish_closing()
+        for key in keys:
+            # The disqualification replaces both protections, and the epoch may belong to the other history.
+            self._reported_ends.pop(key, None)
+            self._unfit_epochs.pop(key, None)
+            directory = await self._run_blocking(partial(self._logs.move_diverged, *key))
+            del self._to_set_aside[key]
+            if directory is not None:
+                what = f"records that the leader lacks; broker {self._broker_id} keeps them in {directory}"
+                logger.error("lost %s", what)
+                self._logs.problems.record_loss(key, Tier.VOLUME, what)
+
     # -- reconciliation ------------------------------------------------------------------------------------------------
 
     async def reconcile(self) -> None:
@@ -356,6 +487,11 @@ class ReplicaManager:
         async with self._reconciling:
             while await self._reconcile_once():
                 pass
+
+    def reconcile_soon(self) -> None:
+        """Schedule a call of `reconcile`."""
+        if self.request_reconcile is not None:
+            self.request_reconcile()
 
     def stop_opening_logs(self) -> None:
         """Stop opening logs before shutdown. Other brokers take over the partitions that are not open yet."""
@@ -410,8 +546,12 @@ class ReplicaManager:
         """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
         if self._view.version != self._persisted_version:
             await self._persist_state()
+        if self._to_set_aside:
+            await self._move_diverged_logs()
         await self._apply_all_roles()
         await self._finish_closing()
+        await self._resume_lost_logs()
+        await self.recreate_missing_logs()
         missing = self._missing()
         while missing and self._opens_logs:
             # Internal topics are opened last and in small groups, so that clients do not wait for their many unused logs.
@@ -626,12 +766,12 @@ class ReplicaManager:
                 )
                 continue
             if self._unopened.opened((topic.topic_id, index)) or late:
-                self._check_late_log(topic, index, log)
+                logger.info("opened %s after a retry; it ends at %d", log.directory, log.end_offset)
             self._add_partition(topic, index, log)
 
     def _add_partition(self, topic: TopicView, index: int, log: Log) -> None:
         key, name = (topic.topic_id, index), topic.topic_name
-        log_key = hidden_log_key(name, index, topic.topic_id) if topic.deleting else (name, index)
+        log_key = _assigned_log_key(topic, index)
         high_watermark = self._logs.high_watermark(*log_key)
         partition = Partition(
             name,
@@ -645,7 +785,9 @@ class ReplicaManager:
             on_store_update=partial(self.on_recovered, (key,)),
         )
         reported_end = self._reported_ends.pop(key, 0)
-        if log.end_offset < reported_end and self._is_shared(key):
+        if log_key in self._logs.lost:
+            self.old_logs.note_lost(key)
+        elif log.end_offset < reported_end and self._is_shared(key):
             self._lost.add(key)
             log.fail(f"ends at {log.end_offset}, below {reported_end}")
         self._partition_of[log] = partition
@@ -658,20 +800,6 @@ class ReplicaManager:
         log.watcher = self.damage_watcher
         if log.damage:
             log.watcher.damage_changed(log)  # recovery has found it
-
-    def _check_late_log(self, topic: TopicView, index: int, log: Log) -> None:
-        """Check a log that was opened only after the log generation had been decided.
-
-        If the log has lost synced records that other brokers may rely on, it stays out of service (see `revive`).
-        """
-        key = (topic.topic_id, index)
-        if log.recovery.lost_synced and self._is_shared(key):
-            self._lost.add(key)
-            log.fail(f"ends at {log.end_offset}, below {log.recovery.recovery_point}")
-        else:
-            logger.info(
-                "%s-%d: opened the log after a retry; it ends at %d", topic.topic_name, index, log.end_offset
-            )
 
     def _apply(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
         topics = self._hidden if partition.hidden else self.by_key
@@ -687,6 +815,9 @@ class ReplicaManager:
         ):
             _start_tiering(partition)
         key = (topic.topic_id, index)
+        if state.leader_epoch <= self._overruled_epochs.get(key, -1):
+            return
+        self._overruled_epochs.pop(key, None)
         if state.leader_epoch < max(partition.leader_epoch, partition.log.last_epoch):
             # A state older than the log is ignored (design section 3.3). The partition keeps its current role.
             self._log_idle_once(
@@ -694,16 +825,23 @@ class ReplicaManager:
             )
         elif key in self._lost:
             partition.resign(state.leader, state.leader_epoch)
+        elif self.old_logs.is_lost(key):
+            self._log_idle_once(partition, "its log has lost records, so it must first leave the ISR")
         elif state.leader == self._broker_id and key in self._former_copies:
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
             self._log_idle_once(
                 partition, "the cluster state relies on a deleted replica and may come from an old backup"
             )
-        elif self._may_lead(state) and partition.may_lead_in(state.leader_epoch):
+        elif not (self._may_lead(state) and partition.may_lead_in(state.leader_epoch)):
+            self.old_logs.forget(key)
+            self._follow(partition, state)
+        elif self._check_candidate(key, partition, state):
+            self.old_logs.forget(key)
             self._lead(partition, topic, index, state)
         else:
-            self._follow(partition, state)
+            self._fetchers.unfollow(partition)
+            partition.resign(-1, state.leader_epoch)
 
     @property
     def protects_compacted(self) -> bool:
@@ -784,7 +922,7 @@ class ReplicaManager:
     def _may_lead(self, state: PartitionState) -> bool:
         return (
             state.leader == self._broker_id
-            and state.leader_incarnation in self._incarnations
+            and state.leader_incarnation in (self._incarnation, self._resumable_incarnation)
             and self._own_ref in state.isr
         )
 
@@ -806,6 +944,7 @@ class ReplicaManager:
         """Stop serving partitions and start closing their logs, which stay on disk. Wanted ones are reopened later."""
         for key in keys:
             self._unopened.opened(key)
+            self.old_logs.forget(key)
             self._closed.pop(key, None)
             self._unfit_epochs.pop(key, None)
             partition = self._open.pop(key, None)
@@ -1041,6 +1180,12 @@ def _may_have_been_hidden(topic: TopicView) -> bool:
     if topic.topic_name in INTERNAL_TOPICS:
         return False
     return topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH
+
+
+def _assigned_log_key(topic: TopicView, index: int) -> TopicPartition:
+    """Return the key in the `LogManager` that a partition's log should have."""
+    name = topic.topic_name
+    return hidden_log_key(name, index, topic.topic_id) if topic.deleting else (name, index)
 
 
 def _log_key(partition: Partition) -> TopicPartition:

@@ -134,6 +134,7 @@ class Partition:
         "_fsync",
         "_gap_grace_since_ms",
         "_inherited_end",
+        "_is_proven",
         "_notified_stable_offset",
         "_on_store_update",
         "_on_synced",
@@ -199,7 +200,7 @@ class Partition:
         log.producers.settle_transactions(self.high_watermark)
         self._size_at_high_watermark = log.size_bytes
 
-        self.is_leader = False
+        self.is_leader = self._is_proven = False
         self.leader_id = self.leader_epoch = -1
         self.leadership: Leadership | None = None
         self.isr_size = 0
@@ -280,6 +281,7 @@ class Partition:
             self.advance_high_watermark()
             self._wake_deletions()
             return
+        self._is_proven = self.is_proven
         self.pending_appends.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if self.tier is not None:
             self.tier.clear_leader_state()
@@ -385,8 +387,18 @@ class Partition:
         leadership = self.leadership
         return self.recovery is Recovery.NONE and leadership is not None and leadership.may_end_recovering
 
+    @property
+    def is_proven(self) -> bool:
+        """Whether this log has caught up with a leader or led a whole ISR since it was opened (`replica.old_logs`)."""
+        if self._is_proven:
+            return True
+        if self.leadership is not None:
+            return self.leadership.committed_end(0) >= 0
+        return self.lag == 0
+
     def resign(self, leader_id: int, leader_epoch: int) -> None:
         """Stop leading, fail pending appends and wake fetches. `leader_id` is the new leader, or -1 if there is none."""
+        self._is_proven = self.is_proven
         self.is_leader = False
         self.leadership = None
         self.recovery = Recovery.NONE

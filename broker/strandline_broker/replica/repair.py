@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
@@ -46,7 +46,7 @@ from strandline_broker.wire.batch import iter_batches
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.patches import patch_partitions
 from strandline_cluster.store import StoreError
-from strandline_cluster.transitions import depose, renew_epoch, with_isr
+from strandline_cluster.transitions import disqualify
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -306,16 +306,7 @@ class Repairs(DamageWatcher):
         is_next = is_leader or not is_member or len(state.isr) == len(state.replicas)
         if source_id not in state.isr_ids or state.leader < 0 or not is_next:
             return None
-        own = [ref for ref in (*state.isr, *state.elr) if ref.broker_id == self._broker_id]
-        others = [ref for ref in state.isr if ref not in own]
-        new = with_isr(state, others, min_isr=slice_.min_insync_replicas, lost=own)
-        if is_leader:
-            new = depose(new)
-        else:
-            new = renew_epoch(
-                new, broker_id=new.leader, leader_epoch=new.leader_epoch, above=0, recovering=False
-            )
-        return slice_, replace(new, partition_epoch=state.partition_epoch + 1)
+        return slice_, disqualify(state, self._broker_id, min_isr=slice_.min_insync_replicas)
 
     async def _leave_isr(self, partition: Partition, source_id: int) -> bool:
         """Return whether the store has confirmed that this replica is in neither the ISR nor the ELR."""

@@ -42,7 +42,7 @@ from strandline_broker.authentication.inter_broker import InterBroker, open_inte
 from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
-from strandline_broker.coordinator.producer_ids import ProducerIds
+from strandline_broker.coordinator.producer_ids import producer_ids
 from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.file_worker import FileWorker, SpareSupply
@@ -190,7 +190,7 @@ class Broker:
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
         self.loop_time = loop_time
-        self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
+        self._producer_ids = producer_ids(rng)
         self._inter_broker: InterBroker | None = None
         self._peers = peers
         self._bucket = bucket
@@ -298,6 +298,8 @@ class Broker:
         await self._open_inter_broker()
         self._create_replication()
         has_saved_state = self._volume.load_view(self.view)
+        if has_saved_state:
+            await self.replicas.recreate_missing_logs()
         self._create_handlers()
         dynamic_config = DynamicConfig(
             config,
@@ -503,7 +505,6 @@ class Broker:
         self.tasks.keep(self._retire)
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
-        self.tasks.spawn(self._producer_ids.refill())
         if self.tiering is not None and self.points is not None:
             self.tasks.keep(self.tiering.run)
             self.tasks.keep(self._record_bucket)
@@ -705,7 +706,6 @@ class Broker:
             await self.cleaning.stop()
         if self.tiering is not None:
             await self.tiering.close()
-        await self._producer_ids.close()
         self._endpoints.close()
         await self.flusher.drain()
         await self.file_worker.drain()
@@ -746,8 +746,8 @@ class Broker:
         ]
 
     async def allocate_producer_id(self) -> int:
-        """Return a producer id that has never been used. Raises KafkaError."""
-        return await self._producer_ids.allocate()
+        """Return a producer id that has never been used."""
+        return next(self._producer_ids)
 
     def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         """Write a transaction marker to a partition that this broker leads. `ticket` receives the outcome."""

@@ -241,6 +241,7 @@ class Replication:
             open_blocking=open_blocking,
             has_bucket=bootstrap is not None,
         )
+        self.fetchers.may_truncate = replicas.guard_truncation
         self.keeper = IsrKeeper(
             store=store,
             view=view,
@@ -249,6 +250,8 @@ class Replication:
             lag_max_s=lambda: config.replica_lag_time_max_ms / 1000,
             led=replicas.led,
             unusable=replicas.unusable,
+            old_logs=replicas.old_logs,
+            on_disqualified=replicas.reconcile_soon,
             persist=lambda image: disk.write_atomic(ATTEMPTS_FILE, image),
             run_blocking=run_blocking,
         )

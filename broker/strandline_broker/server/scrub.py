@@ -11,7 +11,6 @@ import logging
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.coordinator.producer_ids import RESERVE_FILE
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import ChecksumError, has_checksum, is_intact, verified, with_checksum
@@ -111,7 +110,7 @@ class VolumeScrub:
     def _check_broker_files(self) -> None:
         """Verify and repair the files in the data directory itself. It runs on the disk thread, which writes them."""
         with self._logs.checkpoint_lock:
-            for name in (META_FILE, GIVEN_UP_FILE, ATTEMPTS_FILE, RESERVE_FILE, *_CHECKPOINTS):
+            for name in (META_FILE, GIVEN_UP_FILE, ATTEMPTS_FILE, *_CHECKPOINTS):
                 try:
                     data = self._disk.read_bytes(name)
                 except FileNotFoundError:

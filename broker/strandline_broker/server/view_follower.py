@@ -54,6 +54,7 @@ class ViewFollower:
         self._storage = storage
         self._changed = asyncio.Event()
         view.on_change(self._on_change)
+        replicas.request_reconcile = self.request_round
 
     def request_round(self) -> None:
         """Trigger a round even if the view is unchanged. Call this when the disk becomes writable again."""

@@ -5,7 +5,7 @@ is touched, logs are recovered before the log generation is decided, and the gen
 A volume of another cluster or broker is rejected. An empty volume always gets a new volume id and a new generation.
 
 The **log generation** identifies one history of this volume (design section 3.2). It changes when acknowledged records may
-be lost: on a new or wiped volume, when a log ends below its recorded synced offset, and with `flush: Replicated` after an
+be lost: on a new or wiped volume, and with `flush: Replicated` after an
 unclean stop, unless the kernel has provably not rebooted.
 
 The volume also records its **bucket**, because its logs continue there. A broker does not start without that bucket, nor
@@ -115,7 +115,6 @@ class Volume:
             rng,
             boot_id=boot_id,
             clean=logs.clean_start,
-            lost_synced=bool(logs.lost_synced),
             replicated=config.flush == "Replicated",
         )
         if identity.generation != before:
@@ -350,18 +349,16 @@ class Identity:
             META_FILE, with_checksum(json.dumps({"version": VERSION, **asdict(self)}, indent=1).encode())
         )
 
-    def after_start(
-        self, rng: random.Random, *, boot_id: str, clean: bool, lost_synced: bool, replicated: bool
-    ) -> Identity:
+    def after_start(self, rng: random.Random, *, boot_id: str, clean: bool, replicated: bool) -> Identity:
         """Return the identity for this start, with a new generation if acknowledged bytes may be gone.
 
-        `clean` means that the last stop was clean, and `lost_synced` that a log ends below its recovery point.
+        `clean` means that the last stop was clean.
         `replicated` means that this start uses `flush: Replicated`. The last start is then assumed to have used it too,
         because earlier versions did not record the mode. The caller must save the result before the broker joins.
         """
         same_boot = bool(boot_id) and boot_id == self.boot_id
         renewed = replace(self, boot_id=boot_id, replicated=replicated)
-        if lost_synced or ((self.replicated or replicated) and not clean and not same_boot):
+        if (self.replicated or replicated) and not clean and not same_boot:
             return replace(renewed, generation=new_id(rng))
         return renewed
 

@@ -65,7 +65,6 @@ KINDS = {
     "cluster-state.json",
     "isr-attempts.json",
     "given-up.json",
-    "producer-id-reserve.json",
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",

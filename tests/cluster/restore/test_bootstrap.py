@@ -75,7 +75,7 @@ def test_the_same_manifest_survives_two_disasters(tmp_path):
                 await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: number + 1}))
                 await flush(place, broker)
                 last_id = place.cluster_id
-        assert producer_ids == sorted(set(producer_ids))
+        assert len(producer_ids) == len(set(producer_ids))
 
     run(test())
 

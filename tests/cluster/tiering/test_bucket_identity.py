@@ -61,8 +61,6 @@ def test_a_copy_that_other_brokers_already_use_is_complete(tmp_path):
 
 def test_the_flush_mode_of_the_crashed_process_decides_the_generation():
     rng = random.Random(1)
-    first = Identity("c", 0, "v", 7).after_start(
-        rng, boot_id="a", clean=True, lost_synced=False, replicated=True
-    )
-    second = first.after_start(rng, boot_id="b", clean=False, lost_synced=False, replicated=False)
+    first = Identity("c", 0, "v", 7).after_start(rng, boot_id="a", clean=True, replicated=True)
+    second = first.after_start(rng, boot_id="b", clean=False, replicated=False)
     assert second.generation != first.generation

@@ -27,7 +27,7 @@ import functools
 import os
 import random
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -415,6 +415,25 @@ class SimDisk:
         after = SimDisk(capacity=self.capacity)
         after._root, after._journal = self._root, self._journal
         return after
+
+    def backup(self, under: str = "") -> dict[str, bytes]:
+        """Return the contents of all files, or of those under one directory, as an atomic snapshot has them."""
+        return {path: bytes(inode.data) for path, inode in self.files(under)}
+
+    def restore(self, files: Mapping[str, bytes], under: str = "") -> None:
+        """Durably replace the whole volume, or one directory at its top, with a `backup`. No injected fault applies."""
+        self._journal.settle(self._root)
+        for name in [under] if under else list(self._root.entries):
+            self._root.entries.pop(name, None)
+            self._root.durable.pop(name, None)
+        for path, content in files.items():
+            *parents, name = path.split("/")
+            directory = self._root
+            for parent in parents:
+                child = directory.durable[parent] = directory.entries.setdefault(parent, Directory())
+                assert isinstance(child, Directory)
+                directory = child
+            directory.entries[name] = directory.durable[name] = Inode(content)
 
     def fail_next(
         self, operation: str, error: int, *, path_part: str = "", skip: int = 0, times: int = 1

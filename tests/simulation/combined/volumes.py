@@ -54,7 +54,6 @@ BROKER_FILES = (
     "cluster-state.json",
     "isr-attempts.json",
     "given-up.json",
-    "producer-id-reserve.json",
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",

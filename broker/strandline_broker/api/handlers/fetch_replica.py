@@ -27,7 +27,9 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.compaction import note_catching_up
+from strandline_broker.replica.old_logs import LogPosition
 from strandline_broker.wire.fetch import encode_fetch_response
+from strandline_cluster.model import ReplicaRef
 
 if TYPE_CHECKING:
     import asyncio
@@ -430,6 +432,13 @@ class ReplicaFetchHandler:
             try:
                 if partition is None:
                     raise self._replicas.absence_error(target.key, target.index)
+                if not partition.is_leader:
+                    self._replicas.note_follower_log(
+                        partition,
+                        target.current_leader_epoch,
+                        ReplicaRef(request.replica_id, request.replica_epoch),
+                        LogPosition(target.last_fetched_epoch, target.fetch_offset),
+                    )
                 diverging = self._check_divergence(partition, target, request.replica_id)
                 if diverging is not None:
                     reading.must_respond = True

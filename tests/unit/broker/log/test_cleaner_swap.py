@@ -163,7 +163,7 @@ def test_truncation_of_what_is_being_cleaned(step: int, *, after: bool, crash: b
     no_leftovers(log)
     logs, again = managed(disk.crash(random.Random(step)) if crash else disk.kill())
     assert contents(again) == held
-    assert logs.lost_synced == []
+    assert logs.lost == {}
     append(again, keyed([(b"k1", b"after the truncation")]))
     assert len(contents(again)) == len(held) + 1
 

@@ -175,7 +175,7 @@ class TestManager:
         (found,) = again
         assert (found.recovery.recovery_point, found.end_offset, found.synced_end) == (5, 10, 10)
         assert again.high_watermark("t", 0) == 4
-        assert again.lost_synced == []
+        assert again.lost == {}
 
     def test_lost_bytes_below_the_recovery_point_are_reported(self, disk: FailingDisk) -> None:
         logs = manager(disk)
@@ -185,7 +185,7 @@ class TestManager:
         logs.checkpoint().write()
         disk.open(log.segments[0].path).truncate(10)
         again = manager(disk)
-        assert [log.directory for log in again.lost_synced] == ["t-0"]
+        assert list(again.lost) == [("t", 0)]
 
     def test_a_broken_log_harms_no_other(self, disk: FailingDisk) -> None:
         logs = manager(disk)
@@ -486,22 +486,19 @@ class TestIdentity:
             Identity.open(disk, cluster_id="c", broker_id=3, rng=random.Random(1))
 
     @pytest.mark.parametrize(
-        ("boot", "clean", "lost", "replicated", "renewed"),
+        ("boot", "clean", "replicated", "renewed"),
         [
-            ("b1", True, False, True, False),
-            ("b1", False, False, True, False),
-            ("b2", False, False, True, True),
-            ("", False, False, True, True),
-            ("b2", True, False, True, False),
-            ("b2", False, False, False, False),
-            ("b1", True, True, False, True),
+            ("b1", True, True, False),
+            ("b1", False, True, False),
+            ("b2", False, True, True),
+            ("", False, True, True),
+            ("b2", True, True, False),
+            ("b2", False, False, False),
         ],
     )
-    def test_generation(self, boot: str, *, clean: bool, lost: bool, replicated: bool, renewed: bool) -> None:
+    def test_generation(self, boot: str, *, clean: bool, replicated: bool, renewed: bool) -> None:
         identity = Identity("c", 1, "v", 77, "b1")
-        after = identity.after_start(
-            random.Random(1), boot_id=boot, clean=clean, lost_synced=lost, replicated=replicated
-        )
+        after = identity.after_start(random.Random(1), boot_id=boot, clean=clean, replicated=replicated)
         assert (after.generation != 77) is renewed
         assert after.boot_id == boot
 

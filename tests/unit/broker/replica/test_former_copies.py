@@ -53,8 +53,8 @@ class Broker:
         self.former = FormerCopies(self.disk)
         self.replicas = ReplicaManager(
             broker_id=0,
-            incarnation="i",
-            resumable_incarnation=None,
+            incarnation="next",
+            resumable_incarnation="i",  # a resumed leader does not wait for its followers
             generation=1,
             view=self.view,
             logs=self.logs,

@@ -46,8 +46,8 @@ def _manager(disk: FailingDisk, flush: FlushMode, state: PartitionState) -> Repl
     fetchers: Any = SimpleNamespace(follow=lambda *_: None, unfollow=lambda *_: None)
     return ReplicaManager(
         broker_id=0,
-        incarnation="i",
-        resumable_incarnation=None,
+        incarnation="next",
+        resumable_incarnation="i",  # a resumed leader does not wait for its followers
         generation=1,
         view=view,
         logs=logs,

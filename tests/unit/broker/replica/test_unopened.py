@@ -11,7 +11,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
-from tests.harness.log.support import NOW_MS, append, make_batch
+from tests.harness.log.support import append, make_batch
 from tests.harness.replica.support import state_of
 
 from strandline_broker.errors import ErrorCode
@@ -140,10 +140,10 @@ def test_a_stop_without_that_log_is_not_clean(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("state", "kept"), [(FOLLOWED, False), (ALONE, True)])
+@pytest.mark.parametrize("state", [FOLLOWED, ALONE])
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "later"])
 def test_a_log_that_lost_records_while_unopened_is_not_served(
-    tmp_path: Path, state: PartitionState, *, kept: bool, at_once: bool
+    tmp_path: Path, state: PartitionState, *, at_once: bool
 ) -> None:
     async def main() -> None:
         start = Start(tmp_path / "data", state)
@@ -157,9 +157,8 @@ def test_a_log_that_lost_records_while_unopened_is_not_served(
         start.clock.advance(RETRY_FIRST_S)
         await start.replicas.reconcile()
         partition = start.replicas.partition("t", 0)
-        assert partition.is_leader is kept
-        assert bool(partition.log.failed) is not kept
-        assert await start.replicas.revive(partition, NOW_MS) is kept
+        assert partition.leader_id == -1
+        assert len(start.replicas.old_logs.pending()) == 1
 
     asyncio.run(main())
 
@@ -172,4 +171,4 @@ def test_checkpoints_remember_logs_that_are_not_open(tmp_path: Path) -> None:
     segment.write_bytes(segment.read_bytes()[:-1])
     again = LogManager(LocalDisk(tmp_path / "data"), ManualClock())
     again.open()
-    assert [log.directory for log in again.lost_synced] == ["t-0"]
+    assert list(again.lost) == [("t", 0)]
