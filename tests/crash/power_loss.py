@@ -103,6 +103,8 @@ class Session:
         with mock.patch.object(manager, "SYNC_TOGETHER_FROM_LOGS", self.rng.choice((1, 100))):
             self.manager.open(lambda name: configs.get(name, LogConfig()))
         demand(not self.manager.offline, f"offline: {self.manager.offline}")
+        if self.manager.missing:
+            self.manager.recreate_missing({})  # `open` below checks the records of every assigned log
         demand(not self.manager.lost, f"lost below a recovery point: {self.manager.lost}")
         demand(self.manager.clean_start or not was_clean, "a clean stop was not recognised")
         for topic_id in world.purged:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from tests.crash.history import Key, Read
 from tests.harness.doubles.sim_disk import PowerLoss
 from tests.simulation.admin import Admin
+from tests.simulation.alarms import alarm_probes
 from tests.simulation.checkers import check_history, check_lookups, check_offsets
 from tests.simulation.client import SimClient
 from tests.simulation.cluster import Cluster
@@ -41,6 +42,7 @@ from tests.simulation.loop import (
 )
 from tests.simulation.mirroring.scenario import MirrorScenario
 from tests.simulation.mirroring.schedule import MirrorSchedule
+from tests.simulation.mutant import patched
 from tests.simulation.probes import Probes, read_batches
 from tests.simulation.producer import CarelessProducer, IdempotentProducer, Lane, UncleanWriter
 from tests.simulation.schedule import BROKERS, Schedule
@@ -93,7 +95,8 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
     logging.root.addHandler(errors)
     try:
         is_mirror = isinstance(schedule, MirrorSchedule)
-        simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
+        with patched(alarm_probes(journal)):
+            simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
         if simulation.combined is not None:
             simulation.combined.check_afterwards()
     except Halted:

@@ -82,7 +82,7 @@ class IsrKeeper:
 
     `led` yields the partitions that this broker leads or must step down from, optionally restricted to given keys.
     `unusable` yields the partitions that it should lead but whose logs it cannot use. `old_logs` proposes changes for
-    partitions that it does not lead, and `on_disqualified` is called when the store no longer relies on a lost log.
+    partitions that it does not lead.
     """
 
     def __init__(
@@ -98,10 +98,8 @@ class IsrKeeper:
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         unusable: Callable[[], Iterable[TopicIdPartition]] = tuple,
         old_logs: OldLogs | None = None,
-        on_disqualified: Callable[[], None] = lambda: None,
     ) -> None:
         self._old_logs = old_logs
-        self._on_disqualified = on_disqualified
         self._unusable = unusable
         self._store = store
         self._view = view
@@ -363,8 +361,8 @@ class IsrKeeper:
         for index, (_, state) in changes.items():
             key = (slice_.topic_id, index)
             self._stored[key] = state
-            if self._old_logs is not None and self._old_logs.note_stored(key, slice_.partition(index), state):
-                self._on_disqualified()
+            if self._old_logs is not None:
+                self._old_logs.note_stored(key, slice_.partition(index), state)
             before, after = len(slice_.partition(index).isr), len(state.isr)
             self.shrinks += max(0, before - after)
             self.expansions += max(0, after - before)

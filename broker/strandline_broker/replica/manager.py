@@ -120,7 +120,7 @@ class ReplicaManager:
         self._view, self._logs = view, logs
         self._fetchers, self._clock, self._flush = fetchers, clock, flush
         self._attempts, self._former_copies = attempts, former_copies
-        self.old_logs = OldLogs(self._own_ref)
+        self.old_logs = OldLogs(self._own_ref, self.reconcile_soon)
         self._to_set_aside: dict[TopicIdPartition, None] = {}
         self._overruled_epochs: dict[TopicIdPartition, int] = {}
         self._run_blocking, self._open_blocking = run_blocking, open_blocking or run_blocking

@@ -20,7 +20,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_cluster.transitions import disqualify, is_eligible, shrink_isr, yield_leadership
 
 if TYPE_CHECKING:
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from collections.abc import Callable
+
+    from strandline_broker.problems import PartitionId
     from strandline_cluster.model import PartitionState, ReplicaRef
     from strandline_cluster.transitions import Live
 
@@ -85,15 +87,16 @@ def judge_truncation(
 class OldLogs:
     """The checks that are in progress on one broker. Each table has at most one entry for each open partition."""
 
-    def __init__(self, own: ReplicaRef) -> None:
+    def __init__(self, own: ReplicaRef, on_disqualified: Callable[[], None]) -> None:
+        self._on_disqualified = on_disqualified
         self._own = own
         # For each lost log, the leader epoch that began with its disqualification, or None until that write is confirmed.
-        self._lost: dict[TopicIdPartition, int | None] = {}
-        self._candidacies: dict[TopicIdPartition, Candidacy] = {}
+        self._lost: dict[PartitionId, int | None] = {}
+        self._candidacies: dict[PartitionId, Candidacy] = {}
         # The leader epochs whose leaders lack records that this follower knows to be committed.
-        self._old_leaders: dict[TopicIdPartition, int] = {}
+        self._old_leaders: dict[PartitionId, int] = {}
 
-    def forget(self, key: TopicIdPartition) -> None:
+    def forget(self, key: PartitionId) -> None:
         """End all checks of a partition."""
         self._lost.pop(key, None)
         self._candidacies.pop(key, None)
@@ -101,22 +104,22 @@ class OldLogs:
 
     # -- lost logs --
 
-    def note_lost(self, key: TopicIdPartition) -> None:
+    def note_lost(self, key: PartitionId) -> None:
         """Record that a log has lost records."""
         self._lost[key] = None
 
-    def is_lost(self, key: TopicIdPartition) -> bool:
+    def is_lost(self, key: PartitionId) -> bool:
         """Whether the replica must have no role, because other brokers may rely on its lost records."""
         return key in self._lost
 
-    def disqualified(self) -> dict[TopicIdPartition, int]:
+    def disqualified(self) -> dict[PartitionId, int]:
         """Return the lost logs that the store no longer relies on, with the first leader epoch for which that holds."""
         return {key: epoch for key, epoch in self._lost.items() if epoch is not None}
 
     # -- unproven logs --
 
     def check_candidate(
-        self, key: TopicIdPartition, state: PartitionState, position: LogPosition, now: float
+        self, key: PartitionId, state: PartitionState, position: LogPosition, now: float
     ) -> bool:
         """Begin or continue the candidacy of an unproven log. Return whether its replica may lead."""
         candidacy = self._candidacies.get(key)
@@ -125,7 +128,7 @@ class OldLogs:
         return candidacy.has_passed(state)
 
     def note_position(
-        self, key: TopicIdPartition, state: PartitionState, follower: ReplicaRef, position: LogPosition
+        self, key: PartitionId, state: PartitionState, follower: ReplicaRef, position: LogPosition
     ) -> bool:
         """Record the log of a follower that fetches in the epoch of `state`. Return whether a candidacy can be decided."""
         candidacy = self._candidacies.get(key)
@@ -136,18 +139,18 @@ class OldLogs:
 
     # -- old leaders --
 
-    def note_old_leader(self, key: TopicIdPartition, leader_epoch: int) -> None:
+    def note_old_leader(self, key: PartitionId, leader_epoch: int) -> None:
         """Record that the leader of this epoch lacks committed records."""
         self._old_leaders[key] = leader_epoch
 
     # -- changes for the store --
 
-    def pending(self) -> list[TopicIdPartition]:
+    def pending(self) -> list[PartitionId]:
         """Return the partitions for which `propose` may have a change."""
         return [*self._lost, *self._candidacies, *self._old_leaders]
 
     def propose(
-        self, key: TopicIdPartition, state: PartitionState, *, live: Live, min_isr: int, overdue_before: float
+        self, key: PartitionId, state: PartitionState, *, live: Live, min_isr: int, overdue_before: float
     ) -> PartitionState:
         """Return the state that a check requires, or the same state.
 
@@ -168,13 +171,12 @@ class OldLogs:
             return yield_leadership(state, successor, live=live, min_isr=min_isr)
         return shrink_isr(state, out_of_sync=awaited, min_isr=min_isr)
 
-    def note_stored(self, key: TopicIdPartition, before: PartitionState, after: PartitionState) -> bool:
-        """Record a write of this broker that the store has confirmed. Return whether it disqualified a lost log."""
+    def note_stored(self, key: PartitionId, before: PartitionState, after: PartitionState) -> None:
+        """Record a write of this broker that the store has confirmed."""
         if (
-            key not in self._lost
-            or after.leader_epoch == before.leader_epoch
-            or is_eligible(after, self._own)
+            key in self._lost
+            and after.leader_epoch > before.leader_epoch
+            and not is_eligible(after, self._own)
         ):
-            return False
-        self._lost[key] = after.leader_epoch
-        return True
+            self._lost[key] = after.leader_epoch
+            self._on_disqualified()

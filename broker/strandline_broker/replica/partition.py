@@ -394,7 +394,8 @@ class Partition:
             return True
         if self.leadership is not None:
             return self.leadership.committed_end(0) >= 0
-        return self.lag == 0
+        # A new leader's high watermark may be too low, so the log must also have reached the start of the epoch.
+        return self.lag == 0 and (self.log.last_epoch == self.leader_epoch or not self.replicated_in)
 
     def resign(self, leader_id: int, leader_epoch: int) -> None:
         """Stop leading, fail pending appends and wake fetches. `leader_id` is the new leader, or -1 if there is none."""

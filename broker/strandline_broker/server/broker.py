@@ -297,8 +297,7 @@ class Broker:
         self.tasks.keep(self._spare_supply.run)
         await self._open_inter_broker()
         self._create_replication()
-        has_saved_state = self._volume.load_view(self.view)
-        if has_saved_state:
+        if has_saved_state := self._volume.load_view(self.view):
             await self.replicas.recreate_missing_logs()
         self._create_handlers()
         dynamic_config = DynamicConfig(

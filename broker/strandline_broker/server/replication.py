@@ -171,7 +171,7 @@ def _make_replicas(
     has_bucket: bool,
 ) -> ReplicaManager:
     """Return the replica manager. If `attempts` is None, no leader epoch is resumed."""
-    return ReplicaManager(
+    replicas = ReplicaManager(
         broker_id=config.broker_id,
         incarnation=volume.incarnation,
         resumable_incarnation=volume.resumable_incarnation if attempts is not None else None,
@@ -188,6 +188,8 @@ def _make_replicas(
         persist_view=volume.save_view,
         has_bucket=has_bucket,
     )
+    fetchers.may_truncate = replicas.guard_truncation
+    return replicas
 
 
 class Replication:
@@ -210,8 +212,7 @@ class Replication:
         open_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> None:
         """`peers` is None without an inter-broker listener, and `bootstrap` is None without a bucket. Raises DiskError."""
-        self._config = config
-        self._view = view
+        self._config, self._view = config, view
         self._roles_changed = asyncio.Event()
         # The live brokers at the last role change. If they differ, all ISRs are checked.
         self._live: Mapping[int, BrokerIdentity] = {}
@@ -241,7 +242,6 @@ class Replication:
             open_blocking=open_blocking,
             has_bucket=bootstrap is not None,
         )
-        self.fetchers.may_truncate = replicas.guard_truncation
         self.keeper = IsrKeeper(
             store=store,
             view=view,
@@ -251,7 +251,6 @@ class Replication:
             led=replicas.led,
             unusable=replicas.unusable,
             old_logs=replicas.old_logs,
-            on_disqualified=replicas.reconcile_soon,
             persist=lambda image: disk.write_atomic(ATTEMPTS_FILE, image),
             run_blocking=run_blocking,
         )

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
 from strandline_cluster.model import (
+    NO_LEADER,
     PARTITION_SET,
     BrokerIdentity,
     ClusterState,
@@ -22,7 +23,9 @@ from strandline_cluster.model import (
     PartitionState,
 )
 from strandline_cluster.patches import patch_partitions
+from strandline_cluster.recovery import is_accepted
 from strandline_operator.controller.actions import Notice, Patch, Priority
+from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.work_queue import Key
 from strandline_operator.controller.world import TopicSets, World
@@ -127,7 +130,7 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
     # Thousands of partitions share a few states and configs, so each distinct election is computed once.
     decided: dict[object, dict[PartitionState, transitions.Election | None]] = {}
     for _, slice_ in sorted(waiting, key=lambda found: found[0]):
-        alike = decided.setdefault(frozenset(slice_.config.items()), {})
+        alike = decided.setdefault((frozenset(slice_.config.items()), loss_incident(slice_, live)), {})
         elections = {}
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             if state not in alike:
@@ -191,13 +194,21 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         live=live,
         min_isr=slice_.min_insync_replicas,
         # After a suspension, a missing in-sync replica is more likely slow than lost.
-        unclean_allowed=slice_.unclean_leader_election and not world.suspension.brokers,
+        unclean_allowed=(slice_.unclean_leader_election and not world.suspension.brokers)
+        or _is_loss_accepted(world, slice_, state),
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
         # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.
         tierable=slice_.topic_name == SHARE_GROUP_STATE
         or (slice_.tierable and slice_.topic_name not in INTERNAL_TOPICS),
     )
+
+
+def _is_loss_accepted(world: World, slice_: PartitionSet, state: PartitionState) -> bool:
+    if state.leader != NO_LEADER or not has_lost_all(state, world.live_by_id):
+        return False
+    incident = loss_incident(slice_, world.live_by_id)
+    return incident is not None and is_accepted(world.cluster, incident)
 
 
 def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]) -> Iterator[Notice]:

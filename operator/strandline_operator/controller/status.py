@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from uuid import UUID
 
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
     BUCKET_READY,
     CLUSTER,
@@ -37,6 +38,7 @@ from strandline_operator.controller.conditions import (
     name_brokers,
     plural,
 )
+from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.topic_sizes import (
@@ -76,8 +78,8 @@ _REASON: Final = re.compile(r"[A-Za-z]([A-Za-z0-9_,:]{0,100}[A-Za-z0-9_])?", re.
 class Counts:
     """The health of the partitions of one or more topics. The lists hold the names of the affected partitions.
 
-    `replaced` are offline partitions whose in-sync replicas are all alive but have lost their logs. `unopened` partitions
-    have a live leader that cannot open their log.
+    `replaced` are offline partitions whose in-sync replicas are all alive but have lost their logs. For internal topics,
+    `incidents` has the names of such losses instead. `unopened` partitions have a live leader that cannot open their log.
     """
 
     partitions: int = 0
@@ -86,13 +88,14 @@ class Counts:
     under_min_isr: list[str] = field(default_factory=list)
     offline: list[str] = field(default_factory=list)
     replaced: list[str] = field(default_factory=list)
+    incidents: list[str] = field(default_factory=list)
     unopened: list[str] = field(default_factory=list)
 
     def add(self, other: Counts) -> None:
         """Add the other counts to these."""
         self.partitions += other.partitions
         self.reassigning += other.reassigning
-        for name in ("under_replicated", "under_min_isr", "offline", "replaced", "unopened"):
+        for name in ("under_replicated", "under_min_isr", "offline", "replaced", "incidents", "unopened"):
             getattr(self, name).extend(getattr(other, name))
 
     def status_fields(self) -> dict[str, int]:
@@ -167,9 +170,10 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
                 counts.under_min_isr.append(name)
             if state.leader == NO_LEADER or state.leader not in live:
                 counts.offline.append(name)
-                members = (*state.isr, *state.elr)
-                if members and all(ref.broker_id in live for ref in members) and not in_sync:
+                if sets.topic_name not in INTERNAL_TOPICS and has_lost_all(state, live):
                     counts.replaced.append(name)
+        if (incident := loss_incident(slice_, live)) is not None:
+            counts.incidents.append(incident)
     return counts
 
 
@@ -194,8 +198,13 @@ def partition_problems(counts: Counts) -> list[Problem]:
         sentences.append(f"{offline}; they come back when a broker with an in-sync replica does")
     if counts.replaced:
         sentences.append(
-            f"The volumes of all in-sync replicas of {first_names(counts.replaced)} were replaced: set "
+            f"All in-sync replicas of {first_names(counts.replaced)} have lost records: set "
             "unclean.leader.election.enable to true on the topic to continue without the records"
+        )
+    if counts.incidents:
+        sentences.append(
+            "All in-sync replicas of internal partitions have lost records. To continue without the newest transactions "
+            f"or group offsets, annotate the Cluster with strandline.io/accept={','.join(counts.incidents)}"
         )
     if counts.unopened:
         unopened = describe(counts.unopened, "have a leader that cannot open them and is retrying")

@@ -187,6 +187,7 @@ def test_a_reopened_follower_keeps_its_last_stable_offset(tmp_path: Path) -> Non
             await three.made.create_topic(TOPIC, replicas=3)
             leader = three.partition((await three.in_sync(3)).config.broker_id)
             broker = three.brokers[(leader.leader_id + 1) % 3]
+            await until(lambda: len(three.log_ends()) == 3)
             follower = broker.replicas.find(TOPIC, 0)
             transactional.write(leader, [b"a"], (7, 0, 0))
             transactional.end(leader, 7, 0, commit=True)

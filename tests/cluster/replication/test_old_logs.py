@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from uuid import UUID
 
 import pytest
 from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, patch_spec, states, trio
+from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.patches import swap_annotation
 
 DIRECTORY = f"{TOPIC}-0"
 VALUES = [b"old", b"new"]
@@ -94,6 +97,27 @@ def test_a_partition_that_every_replica_has_lost_waits_for_an_unclean_election(t
             assert "unclean.leader.election.enable" in str((await store.get("Topic", TOPIC))["status"])
             await patch_spec(store, "Topic", TOPIC, "config", {"unclean.leader.election.enable": "true"})
             await scene.assert_values([])
+
+    run(scenario())
+
+
+def test_a_lost_internal_partition_continues_when_that_loss_is_accepted(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            store, topic = three.made.store, "__transaction_state"
+            await ask(three, ApiKey.FIND_COORDINATOR, 2, {"key": "id", "key_type": 1})
+            await asyncio.sleep(3)
+            for _ in range(2):  # the first acceptance does not cover the second loss
+                for broker_id in range(3):
+                    await three.crash(broker_id)
+                    three.made.disk(broker_id).restore({})
+                await asyncio.gather(*map(three.start, range(3)))
+                await asyncio.sleep(20)
+                assert three.made.controller.view.partition(topic, 0).leader == -1
+                cluster = await store.get("Cluster", "test")
+                action = re.search(r"(strandline.io/accept)=([\w,-]+)", str(cluster["status"]))
+                await swap_annotation(store, "Cluster", cluster, *action.groups())
+                await until(lambda: len(three.made.controller.view.partition(topic, 0).isr) == 3)
 
     run(scenario())
 

@@ -53,7 +53,7 @@ async def write(client, text):
 
 def test_the_same_manifest_survives_two_disasters(tmp_path):
     async def test():
-        bucket, written, last_id, producer_ids = MemoryStore(), [], None, []
+        bucket, written, last_id, blocks = MemoryStore(), [], None, []
         for number in range(3):
             async with site(tmp_path, bucket, authorization=CLOSED) as place:
                 await place.made.create_topic("t")
@@ -69,13 +69,13 @@ def test_the_same_manifest_survives_two_disasters(tmp_path):
                     assert (await place.store.list(ACCESS_RULES))[0][0]["spec"] == rules("t")["spec"]
                 else:
                     await place.store.create(ACCESS_RULES, rules("t"))
-                producer_ids.append(await broker.allocate_producer_id())
+                blocks.append(broker.view.state.next_producer_id_block)
                 written.append(b"record %d" % number)
                 await write(client, written[-1])
                 await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: number + 1}))
                 await flush(place, broker)
                 last_id = place.cluster_id
-        assert len(producer_ids) == len(set(producer_ids))
+        assert blocks == sorted(set(blocks)), "brokers of earlier versions get new producer ids"
 
     run(test())
 
