@@ -122,7 +122,8 @@ MUTANTS = (
     Mutant(
         "writes-after-resuming",
         "a leader that resumes its epoch writes no manifest and no object",
-        Switches(resumes_only_to_serve=False),
+        # A leader that finds a manifest of its own epoch would stop for that reason too.
+        replace(without(is_epoch_used=lambda names, leader_epoch: False), resumes_only_to_serve=False),
         replace(SMALL, resumptions=1),
     ),
     Mutant(

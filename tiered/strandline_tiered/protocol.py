@@ -17,6 +17,9 @@ After an unclean election, the local log may be shorter than the manifest or div
 empty at the offset of the next upload. The leader accepts records only after it has confirmed a manifest of its own,
 because a deposed leader's late manifest could otherwise contradict them.
 
+Without such an election, a mismatch means that the log or the manifest comes from another copy of the cluster (design
+11.7). The leader then changes neither. See `Mismatch`.
+
 A compacted log is uploaded through `replacement`s instead of step 2, and its local records are never released (design
 7.5). An append and a rewrite may be in progress at the same time, so that a long rewrite does not delay new records.
 
@@ -31,7 +34,7 @@ from enum import Enum
 from typing import TypeAlias
 from uuid import UUID
 
-from strandline_tiered.epochs import History, divergence_offset
+from strandline_tiered.epochs import History, divergence_offset, epoch_at
 from strandline_tiered.keys import ClaimName, ManifestName, Name, PageName, SegmentName
 from strandline_tiered.manifest import (
     PAGE_ENTRIES,
@@ -118,9 +121,9 @@ class ArchiverPhase(Enum):
     any phase except STUCK --a claim or manifest of a higher epoch--> SUPERSEDED
     LOADING --the manifest is corrupt or contradicts the local log--> STUCK
     STUCK --an administrator deletes all records that are not in the local log--> LISTING
-    STUCK --the manifest is rebuilt from the segment objects--> READY
+    STUCK --the manifest is rebuilt, or an administrator accepts its replacement--> READY
 
-    A leader with a complete compacted log uploads a new copy instead of becoming STUCK.
+    A leader with a complete compacted log replaces a corrupt manifest instead of becoming STUCK.
     """
 
     CLAIMING = "claiming"
@@ -129,6 +132,15 @@ class ArchiverPhase(Enum):
     READY = "ready"
     SUPERSEDED = "superseded"
     STUCK = "stuck"
+
+
+class Mismatch(Enum):
+    """How the log of a stuck leader differs from a readable manifest."""
+
+    BEHIND = "behind"
+    """The manifest has every record of the log, and more. The leader stops appending, and recovers in a new epoch."""
+    DIVERGED = "diverged"
+    """Each copy has records that the other lacks, so an administrator must choose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +204,7 @@ class ArchiverState:
     - `repairing`: the part whose unusable objects are being replaced.
     - `is_final_copy`: the topic is no longer compacted, and the rewrite in progress began after that change.
     - `problem`: why the archiver is stuck. `rebuild_from`: the log start of a manifest that may be rebuilt instead.
+    - `mismatch`: set if the archiver is stuck because the log contradicts the manifest `loading`.
     - `abandoned_below`: the offset below which an administrator deleted the records while the archiver was stuck.
     """
 
@@ -223,6 +236,7 @@ class ArchiverState:
     is_final_copy: bool = False
     problem: str = ""
     rebuild_from: int | None = None
+    mismatch: Mismatch | None = None
     abandoned_below: int = 0
 
     @property
@@ -268,7 +282,8 @@ def begin(
 
 def may_append(state: ArchiverState, rules: Rules = RULES) -> bool:
     """Whether the leader may accept records from producers."""
-    return rules.may_append(state.recovering, state.confirmed is not None)
+    needs_recovery = state.recovering or state.mismatch is Mismatch.BEHIND
+    return rules.may_append(needs_recovery, state.confirmed is not None)
 
 
 def step(state: ArchiverState, event: Event, context: Context) -> Step:
@@ -305,7 +320,8 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
     if state.phase in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK):
         if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
             return _abandon_records(state, event.log_start, context)
-        if state.rebuild_from is not None and isinstance(event, ManifestRebuilt):
+        is_replaceable = state.rebuild_from is not None or state.mismatch is Mismatch.DIVERGED
+        if is_replaceable and isinstance(event, ManifestRebuilt):
             return _rebuilt(state, event.manifest, context)
         return state, ()
     if isinstance(event, RepairDue | Repaired | MetadataLost):
@@ -326,7 +342,7 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
             if manifest.name != name:
                 return _stuck(state, f"{name} contains the manifest {manifest.name}")
-            return _loaded(state, manifest, context)
+            return _loaded(state, manifest, context, records_differ=event.records_differ)
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
             # A newer manifest replaced this one after the listing, so list again.
             return replace(state, phase=ArchiverPhase.LISTING, loading=None), (ListManifests(),)
@@ -431,6 +447,8 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
 def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
     """Load the newest manifest below this epoch, or start with an empty one if there is none."""
     rules = context.rules
+    if state.may_write and rules.is_epoch_used(names, state.leader_epoch):
+        return _superseded(state)
     below = [
         name
         for name in names
@@ -446,11 +464,12 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
     return _loaded(state, empty, context)
 
 
-def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
+def _loaded(
+    state: ArchiverState, manifest: Manifest, context: Context, *, records_differ: bool = False
+) -> Step:
     """Adopt a manifest, after comparing it with the local log.
 
-    If the log is shorter than the manifest or diverges, a recovering leader resets its log. Any other leader uploads a
-    new copy if it has a complete compacted log, and is stuck otherwise.
+    If the log is shorter than the manifest or diverges, a recovering leader resets its log. Any other leader is stuck.
     """
     local, rules = context.local, context.rules
     log_start = max(local.log_start, state.abandoned_below)
@@ -473,17 +492,18 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     needs_reset = rules.must_reset_log(agreed, manifest.end_offset)
     # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
     needs_reset = needs_reset or rules.must_reset_log(local.end_offset, manifest.upload_from)
+    if records_differ and not state.recovering:
+        problem = f"{manifest.name} and the local log have different records at the same offsets"
+        return _stuck(replace(state, mismatch=Mismatch.DIVERGED), problem)
     if needs_reset and not state.recovering:
         problem = (
             f"{manifest.name} ends at {manifest.end_offset}; the local log matches it only up to {agreed}"
         )
         if agreed >= manifest.end_offset:
             problem = f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
-        return (
-            _start_new_copy(state, problem, context)
-            if local.is_whole_compacted_log
-            else _stuck(state, problem)
-        )
+        if rules.may_replace_manifest(local.is_whole_compacted_log, is_intact=True):
+            return _start_new_copy(state, problem, context)
+        return _stuck(replace(state, mismatch=_mismatch(manifest, agreed, context)), problem)
     # A compacted log may lack records that were superseded by records which the election has lost.
     is_incomplete = bool(manifest.parts) and local.end_offset < local.compaction.superseded_below
     if needs_reset or (state.recovering and (is_incomplete or _is_blank(state, manifest, local))):
@@ -501,6 +521,15 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     if state.may_write:
         state = _raise_log_start(state, log_start, context)
     return state, effects
+
+
+def _mismatch(manifest: Manifest, agreed_end: int, context: Context) -> Mismatch:
+    local = context.local
+    # Two copies of a cluster may have begun the same epoch at different offsets.
+    if epoch_at(manifest.epochs, agreed_end - 1) != epoch_at(local.epochs, agreed_end - 1):
+        agreed_end = 0
+    is_behind = context.rules.is_prefix(max(agreed_end, local.start_offset), local.end_offset)
+    return Mismatch.BEHIND if is_behind else Mismatch.DIVERGED
 
 
 def _start_new_copy(state: ArchiverState, problem: str, context: Context) -> Step:
@@ -527,10 +556,12 @@ def _abandon_records(state: ArchiverState, log_start: int, context: Context) -> 
     it takes effect when a manifest with the new log start is confirmed (design 7.3).
     """
     log_start = min(log_start, context.local.high_watermark)
+    if state.mismatch is Mismatch.BEHIND:
+        return state, ()
     if not state.may_write or log_start <= state.abandoned_below or log_start < context.local.start_offset:
         return state, ()
     state = replace(state, phase=ArchiverPhase.LISTING, abandoned_below=log_start, loading=None)
-    state = replace(state, problem="", rebuild_from=None)
+    state = replace(state, problem="", rebuild_from=None, mismatch=None)
     return state, (ListManifests(),)
 
 
@@ -542,7 +573,8 @@ def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: 
     if state.abandoned_below and state.abandoned_below >= context.local.start_offset:
         empty = empty_manifest(state.topic_id, state.partition, state.abandoned_below)
         return _loaded(state, empty, context)
-    if context.local.is_whole_compacted_log and not is_newer and not state.recovering:
+    may_replace = context.rules.may_replace_manifest(context.local.is_whole_compacted_log, is_intact=is_newer)
+    if may_replace and not state.recovering:
         return _start_new_copy(state, problem, context)
     if not is_newer:
         state = _allow_rebuild(state, max(context.local.log_start, state.abandoned_below), context.local)
@@ -560,7 +592,7 @@ def _rebuilt(state: ArchiverState, manifest: Manifest, context: Context) -> Step
     state = replace(state, rebuild_from=None)
     if context.local.start_offset > manifest.upload_from:
         return state, ()
-    state, effects = _loaded(replace(state, problem=""), manifest, context)
+    state, effects = _loaded(replace(state, problem="", mismatch=None), manifest, context)
     return replace(state, is_dirty=True), effects
 
 

@@ -240,7 +240,7 @@ class MetadataLost:
 
 @dataclass(frozen=True, slots=True)
 class ManifestRebuilt:
-    """A stuck leader has rebuilt the manifest from the segment objects."""
+    """A stuck leader has rebuilt the manifest from the segment objects, or from the part that agrees with its log."""
 
     manifest: Manifest
 
@@ -266,10 +266,11 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class ManifestRead:
-    """A manifest was read."""
+    """A manifest was read. `records_differ` means that a batch of its objects differs from the local one."""
 
     name: ManifestName
     manifest: Manifest
+    records_differ: bool = False
 
 
 @dataclass(frozen=True, slots=True)

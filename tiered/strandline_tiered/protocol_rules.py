@@ -1,4 +1,4 @@
-"""The safety rules of the tiering protocol (design 7.3 and 7.5), as pure functions.
+"""The safety rules of the tiering protocol (design 7.3, 7.5 and 11.7), as pure functions.
 
 They are separate from `protocol` so that the model checker in `tests/model/` can disable each one and show that it is
 necessary.
@@ -54,6 +54,21 @@ def must_reset_log(agreed_end: int, manifest_end: int) -> bool:
     return agreed_end < manifest_end
 
 
+def is_epoch_used(names: Iterable[Name], leader_epoch: int) -> bool:
+    """Whether a new leader finds a manifest of its own epoch, which a rolled-back store has then issued twice."""
+    return any(isinstance(name, ManifestName) and name.leader_epoch == leader_epoch for name in names)
+
+
+def is_prefix(agreed_end: int, log_end: int) -> bool:
+    """Whether a log may be reset without an unclean election, because the manifest has all of its records."""
+    return agreed_end >= log_end
+
+
+def may_replace_manifest(is_whole_compacted_log: bool, *, is_intact: bool) -> bool:
+    """Whether a leader may upload its log in place of a manifest that it cannot continue. An intact one may be newer."""
+    return is_whole_compacted_log and not is_intact
+
+
 def may_append(recovering: bool, confirmed: bool) -> bool:
     """Whether a leader may accept records. After an unclean election it must first confirm a manifest of its own."""
     return confirmed or not recovering
@@ -89,6 +104,9 @@ class Rules:
     is_collectable: Callable[[int, int], bool] = is_collectable
     uploadable_end: Callable[[int, int], int] = uploadable_end
     must_reset_log: Callable[[int, int], bool] = must_reset_log
+    is_epoch_used: Callable[[Iterable[Name], int], bool] = is_epoch_used
+    is_prefix: Callable[[int, int], bool] = is_prefix
+    may_replace_manifest: Callable[..., bool] = may_replace_manifest
     may_append: Callable[[bool, bool], bool] = may_append
     has_needed_tombstones: Callable[[int, int, bool], bool] = has_needed_tombstones
     has_superseding_records: Callable[[int, int], bool] = has_superseding_records

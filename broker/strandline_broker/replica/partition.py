@@ -276,7 +276,7 @@ class Partition:
             self.leadership.confirm(state, min_isr)
             if self.leadership.frozen:
                 self.pending_appends.fail_under_min_isr()
-            if recovery is Recovery.NONE:
+            if recovery is Recovery.NONE and not (self.tier is not None and self.tier.awaits_recovery):
                 self.recovered()
             self.advance_high_watermark()
             self._wake_deletions()
@@ -301,6 +301,10 @@ class Partition:
             self.leadership.attempt(attempt)
         self._wake_fetches(0)
         self.advance_high_watermark()
+
+    def await_recovery(self) -> None:
+        """Stop serving, because this leader has requested an epoch in which the bucket's records replace its log."""
+        self.recovery = Recovery.LOG
 
     def recovered(self) -> None:
         """Start serving, because the recovery of this epoch is complete."""

@@ -120,6 +120,11 @@ class PartitionTier:
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 
+    @property
+    def awaits_recovery(self) -> bool:
+        """Whether the leader has requested an epoch in which it recovers its log from the bucket."""
+        return self.renewal is not None and self.renewal.recovering
+
     def clear_leader_state(self) -> None:
         """Reset the leader's fields, because the epoch has ended."""
         self.remote = None

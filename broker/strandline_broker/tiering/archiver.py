@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,7 @@ from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
+from strandline_broker.tiering.divergence import last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
@@ -35,7 +37,7 @@ from strandline_tiered.keys import ClaimName, ManifestName
 from strandline_tiered.manifest import Entry
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.point_pins import Pins
-from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, begin, may_append, step
+from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, Mismatch, begin, may_append, step
 from strandline_tiered.protocol_messages import (
     Damaged,
     Delete,
@@ -45,6 +47,7 @@ from strandline_tiered.protocol_messages import (
     ListAll,
     Listed,
     LogChanged,
+    ManifestRead,
     ManifestRebuilt,
     NotFound,
     PageNeeded,
@@ -145,12 +148,14 @@ class Archiver:
         may_write: bool,
         max_uploads: int,
         wants_epoch: bool = False,
+        distrusts_epochs: bool = False,
         protects_compacted: Callable[[], bool] = lambda: True,
         problems: Problems | None = None,
         may_lose_records: Callable[[], bool] = lambda: False,
     ) -> None:
         """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
 
+        `distrusts_epochs` means that this broker found another writer's objects in its previous epoch.
         `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
         `may_lose_records` returns whether the topic has `unclean.leader.election.enable`.
         """
@@ -170,6 +175,7 @@ class Archiver:
         self._may_write = may_write
         self._max_uploads = max_uploads
         self._wants_epoch = wants_epoch
+        self._distrusts_epochs = distrusts_epochs
         self._protects_compacted = protects_compacted
         self._failing_since = 0.0
         self._is_reported = False
@@ -376,7 +382,9 @@ class Archiver:
         )
         if began and self.state.rebuild_from is not None:
             self.spawn(self._rebuild_manifest(self.state.rebuild_from))
-        if began and self.state.phase is ArchiverPhase.STUCK and self.partition.recovery is Recovery.LOG:
+        if began and self.state.mismatch is not None:
+            self.spawn(self._serve_offloaded())
+        if began and self.state.phase is ArchiverPhase.STUCK and self.state.recovering:
             self._set_recovery_problem(self.state.problem, since=float("-inf"))
         if began and self.tier.wanted_log_start:
             self._raise_log_start()
@@ -454,12 +462,16 @@ class Archiver:
 
         If another leader was elected, the cluster store rejects the request. If the bucket shows a higher epoch although
         no other leader was elected, the cluster store was restored from a backup and does not know about that epoch.
+        The next epoch compares the log with the bucket, and only a log that is behind is then reset.
         """
         former = self.tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
             epochs = [name.leader_epoch for name in event.names if isinstance(name, ClaimName | ManifestName)]
-            self.tier.renewal = Renewal(max(epochs), recovering=True)
+            self.tier.renewal = Renewal(max(epochs), recovering=False)
             logger.warning("%r: the bucket was written in epoch %d", self.partition, max(epochs))
+        elif self.state.mismatch is Mismatch.BEHIND and self._may_write:
+            self.tier.renewal = Renewal(self.leader_epoch, recovering=True)
+            self.partition.await_recovery()
         elif self._wants_epoch and self.state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             # Wait until the bucket has responded, because a new epoch does not help while it is unavailable.
             self.tier.renewal = Renewal(self.leader_epoch, recovering=False)
@@ -565,7 +577,12 @@ class Archiver:
     async def _run_bucket_effect(self, effect: Any) -> None:
         manifest = self.state.published
         event = await self.bucket.execute(effect)
-        failure = self.bucket.last_failure
+        failure: Exception | None = self.bucket.last_failure
+        if isinstance(event, ManifestRead):
+            try:
+                event = replace(event, records_differ=await self._records_differ(event.manifest))
+            except (ObjectStoreError, RemoteError, KafkaError, OSError) as error:
+                event, failure = Failed(effect), error
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
             event = await self._scrub.examine(manifest, event)
         if isinstance(event, Stored):
@@ -726,6 +743,35 @@ class Archiver:
                 if self.state.phase is ArchiverPhase.READY:
                     self.repair.note_rebuilt(problem)
             return
+
+    # -- manifests of another copy of the cluster (design 11.7) --------------------------------------------------------
+
+    async def _records_differ(self, manifest: Manifest) -> bool:
+        """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
+        log = self.partition.log
+        if self.state.recovering or not (self._distrusts_epochs or log.end_offset < manifest.upload_from):
+            return False
+        try:
+            return await last_common_batch_differs(log, self.reader.log_of(self.keys, manifest))
+        except RemoteCorrupt:
+            # A damaged object must not replace the local records. A log that is long enough repairs the object.
+            return log.end_offset < manifest.upload_from
+
+    async def _serve_offloaded(self) -> None:
+        """Let consumers read the offloaded records although the protocol has adopted no manifest."""
+        manifest = await self._load_offloaded()
+        if manifest is not None and self.remote is None and not self.has_ended:
+            self.tier.remote = self.reader.log_of(self.keys, manifest)
+
+    async def _load_offloaded(self) -> Manifest | None:
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        while True:
+            log_start = max(self.partition.log_start_offset, self.state.abandoned_below)
+            try:
+                return await load_offloaded(self.uploader.store, self.keys, self.partition.log, log_start)
+            except ObjectStoreError as error:
+                logger.warning("%r: cannot find the offloaded records yet: %s", self.partition, error)
+            await asyncio.sleep(backoff.next_s())
 
     # -- replacing the local log ---------------------------------------------------------------------------------------
 

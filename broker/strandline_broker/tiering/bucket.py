@@ -319,6 +319,7 @@ class Tiering:
             for key, partition in replicas.led(keys)
             if partition.tier is not None and partition.is_leader
         }
+        contested: set[TopicIdPartition] = set()
         for key in list(self._archivers) if keys is None else keys:
             archiver, partition = self._archivers.get(key), led.get(key)
             if archiver is not None and (partition is None or not archiver.belongs_to(partition)):
@@ -327,11 +328,13 @@ class Tiering:
                 self._restart_at.pop(key, None)
                 self.failures += archiver.failures
                 self._close(archiver)
+                if archiver.state.phase is ArchiverPhase.SUPERSEDED or archiver.state.mismatch is not None:
+                    contested.add(key)
         for key, partition in led.items():
             if key not in self._archivers:
-                self._begin(key, partition)
+                self._begin(key, partition, distrusts_epochs=key in contested)
 
-    def _begin(self, key: TopicIdPartition, partition: Partition) -> None:
+    def _begin(self, key: TopicIdPartition, partition: Partition, *, distrusts_epochs: bool = False) -> None:
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
         epoch = partition.leader_epoch
@@ -354,6 +357,7 @@ class Tiering:
             max_uploads=UPLOADS_PER_PARTITION,
             # The controller replaces an earlier incarnation's epoch without a request.
             wants_epoch=is_own and not is_new,
+            distrusts_epochs=distrusts_epochs,
             protects_compacted=lambda: self._protects_compacted,
             problems=self.problems,
             may_lose_records=lambda: self._may_lose_records(key[0]),
@@ -532,6 +536,8 @@ class Tiering:
         problem = state.problem or archiver.problem
         if state.phase is ArchiverPhase.STUCK:
             start = max(log.start_offset, partition.log_start_offset)
+            if archiver.tier.remote is not None:
+                start = partition.log_start_offset  # the offloaded records are readable
             stuck = TierProblem(partition.index, "Stuck", partition.log_start_offset, start, problem)
             return TierStats(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
         age_ms = self._age_ms(log, _first_unprotected(archiver))

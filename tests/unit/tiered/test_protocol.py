@@ -71,12 +71,19 @@ def test_a_claim_of_unknown_outcome_is_stored_again() -> None:
 
 def test_a_leader_loads_the_highest_manifest_below_its_epoch() -> None:
     leader = Leader()
-    for name in (ManifestName(3, 9), ManifestName(4, 1), ManifestName(5, 7), ManifestName(6, 1)):
+    for name in (ManifestName(3, 9), ManifestName(4, 1), ManifestName(6, 1)):
         leader.bucket[name] = replace(manifest_of(), name=name)
     leader.bucket[ClaimName(4)] = b""
     leader.answer(PutClaim)
     leader.answer(ListManifests)
     assert leader.asked == [ReadManifest(ManifestName(4, 1))]
+
+
+def test_a_new_leader_does_not_write_in_an_epoch_that_already_has_a_manifest() -> None:
+    leader = Leader()
+    leader.bucket[ManifestName(5, 7)] = replace(manifest_of(), name=ManifestName(5, 7))
+    leader.run()
+    assert leader.state.phase is ArchiverPhase.SUPERSEDED
 
 
 def test_a_manifest_deleted_after_the_listing_causes_a_new_listing() -> None:

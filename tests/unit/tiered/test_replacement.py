@@ -11,7 +11,7 @@ from tests.harness.tiered.protocol_support import Leader, log_of, successor
 from strandline_tiered.keys import PageName, SegmentName
 from strandline_tiered.manifest import PageRef
 from strandline_tiered.manifest_format import decode_manifest, encode_manifest
-from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.protocol import ArchiverPhase, Mismatch, may_append
 from strandline_tiered.protocol_messages import (
     Compaction,
     Damaged,
@@ -120,12 +120,22 @@ def test_a_log_start_that_passes_a_rewrite_does_not_stop_it():
 
 
 @pytest.mark.parametrize("recovering", [False, True])
-def test_a_log_that_contradicts_the_manifest_wins_except_in_recovery(recovering):
+def test_a_log_that_contradicts_the_manifest_never_replaces_it(recovering):
     other_history = compacted_log(20, epochs=((2, 0),))
     leader = successor(uploaded(30), local=other_history, recovering=recovering)
     leader.run()
     assert any(isinstance(effect, ResetLocalLog) for effect in leader.done) == recovering
-    assert leader.truth.end_offset == (30 if recovering else 20)
+    assert leader.truth.end_offset == 30
+    assert leader.state.mismatch is (None if recovering else Mismatch.DIVERGED)
+
+
+@pytest.mark.parametrize("end", [0, 20])
+def test_a_prefix_of_the_manifest_accepts_no_records_until_it_has_recovered(end):
+    leader = successor(uploaded(30), local=compacted_log(end))
+    leader.run()
+    assert leader.state.mismatch is Mismatch.BEHIND
+    assert not may_append(leader.state)
+    assert leader.truth.end_offset == 30
 
 
 def test_a_recovering_log_that_lacks_superseding_records_is_replaced():

@@ -342,7 +342,7 @@ def test_a_deposed_leader_authorizes_no_more_deletions() -> None:
         old.poll_log()
         await settled(old)
         assert old.state.phase is ArchiverPhase.SUPERSEDED
-        assert old_tier.renewal == Renewal(2, recovering=True), "the store knows whether another one leads"
+        assert old_tier.renewal == Renewal(2, recovering=False), "the store knows whether another one leads"
         assert new_tier.renewal is None
         assert old_tier.tiered_through == through
         assert new.state.published is not None

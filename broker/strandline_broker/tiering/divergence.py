@@ -1,0 +1,96 @@
+"""Compares a leader's log with manifests that another copy of the cluster may have written (design 11.7).
+
+Two copies of a cluster, such as the original and a restored backup, share their records up to the backup. Afterwards they
+can use the same leader epochs for different records, so equal epochs do not prove that two logs are equal.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from strandline_broker.wire.batch import read_header
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.epochs import epoch_at, extended, history_of
+from strandline_tiered.keys import MANIFESTS, ManifestName
+from strandline_tiered.manifest import PageRef, empty_manifest
+from strandline_tiered.manifest_format import decode_manifest, load_page
+from strandline_tiered.object_store import NoSuchObject
+
+if TYPE_CHECKING:
+    from strandline_broker.log.log import Log
+    from strandline_broker.replica.remote import RemoteLog
+    from strandline_broker.wire.batch import BatchHeader
+    from strandline_tiered.keys import PartitionKeys
+    from strandline_tiered.manifest import Manifest
+    from strandline_tiered.object_store import ObjectStore
+
+_MAX_MANIFESTS = 8
+"""How many of the newest manifests are tried. Each takeover of the bucket leaves about one."""
+
+
+async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
+    """Whether the log and the bucket hold different batches at the last offset that both have.
+
+    Raises KafkaError, OSError, RemoteError.
+    """
+    offset = min(log.end_offset, remote.end_offset) - 1
+    if offset < max(log.start_offset, remote.log_start):
+        return False
+    on_disk = log.read(offset, 1, log.end_offset, min_one_batch=True)
+    if on_disk is None:
+        return False
+    local = read_header(on_disk.read(), 0)
+    stored = await remote.read(offset, 1)
+    return bool(stored) and _differ(local, read_header(stored, 0), offset)
+
+
+def _differ(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
+    if max(local.base_offset, stored.base_offset) > offset:
+        return False  # a cleaner has removed the batch from one copy
+    if (local.base_offset, local.last_offset) != (stored.base_offset, stored.last_offset):
+        return bool(local.record_count and stored.record_count)
+    # A cleaner also changes the checksum, when it removes records or sets the delete horizon.
+    is_complete = local.record_count == stored.record_count == local.last_offset_delta + 1
+    return (
+        is_complete
+        and not (local.has_delete_horizon or stored.has_delete_horizon)
+        and local.crc != stored.crc
+    )
+
+
+async def load_offloaded(
+    store: ObjectStore, keys: PartitionKeys, log: Log, log_start: int
+) -> Manifest | None:
+    """Return an unwritten manifest of the records from `log_start` to the start of the local log.
+
+    It is the beginning of the newest manifest that agrees with the log, or None if none does. Raises ObjectStoreError.
+    """
+    start = log.start_offset
+    if start <= log_start:
+        return empty_manifest(keys.topic_id, keys.partition, log_start)
+    listed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
+    names = sorted((name for name in listed if isinstance(name, ManifestName)), reverse=True)
+    for name in names[:_MAX_MANIFESTS]:
+        with contextlib.suppress(NoSuchObject, FormatError):
+            manifest = await _cut(store, keys, decode_manifest(await store.get(keys.key(name))), start)
+            last = manifest.end_offset - 1
+            agrees = epoch_at(manifest.epochs, last) == epoch_at(history_of(log.epochs.entries), last)
+            if start <= manifest.end_offset <= log.end_offset and (agrees or not manifest.parts):
+                return manifest
+    return None
+
+
+async def _cut(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> Manifest:
+    """Return an unwritten manifest of the entries that begin below `offset`."""
+    empty = empty_manifest(keys.topic_id, keys.partition, min(manifest.log_start, offset))
+    parts = [part for part in manifest.parts if part.start_offset < offset]
+    if not parts or manifest.log_start >= offset:
+        return empty
+    if isinstance(page := parts[-1], PageRef):
+        entries = load_page(page, await store.get(page.key(keys)))
+        parts[-1:] = [entry for entry in entries if entry.start_offset < offset]
+    end = parts[-1].end_offset
+    epochs = extended((), manifest.epochs, end)
+    return replace(empty, parts=tuple(parts), end_offset=end, high_watermark=end, epochs=epochs)
