@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.model import leaving, points, replacing, tiering_mutants, transactions
 from tests.model.mutants import MUTANTS
+from tests.model.rollback import catalog as rollback
 from tests.model.traces import AnyMutant
 
 ALL: tuple[AnyMutant, ...] = (
@@ -13,6 +14,7 @@ ALL: tuple[AnyMutant, ...] = (
     *points.MUTANTS,
     *leaving.MUTANTS,
     *transactions.MUTANTS,
+    *rollback.MUTANTS,
 )
 FOUND = [mutant for mutant in ALL if not mutant.needless]
 

@@ -25,6 +25,7 @@ from tests.model import (
 )
 from tests.model.checker import System, explore
 from tests.model.mutants import MUTANTS
+from tests.model.rollback import catalog as rollback
 from tests.model.settings import Bounds, Switches
 from tests.model.tiering_settings import Bounds as TieringBounds
 from tests.model.tiering_settings import Switches as TieringSwitches
@@ -195,7 +196,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--part",
-        choices=("replication", "tiering", "replacing", "points", "leaving", "transactions"),
+        choices=("replication", "tiering", "replacing", "points", "leaving", "transactions", "rollback"),
         help="leave out the others",
     )
     parser.add_argument("--only", choices=("worlds", "mutants"), help="leave out the other half")
@@ -209,6 +210,7 @@ def main() -> int:
         "points": (POINTS_HEADER, points_worlds(), points.MUTANTS),
         "leaving": (LEAVING_HEADER, leaving_worlds(), leaving.MUTANTS),
         "transactions": (TRANSACTIONS_HEADER, transaction_worlds(), transactions.MUTANTS),
+        "rollback": (rollback.HEADER, rollback.WORLDS, rollback.MUTANTS),
     }
     good = True
     for name, (header, worlds, mutants) in parts.items():

@@ -1,0 +1,66 @@
+"""What the worlds of rollbacks share. A state is a named tuple, and a mutant is the name of the rule that is off."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.model.tiering_state import Numbers
+
+
+class TupleWorld:
+    """See `checker.System`. Subclasses define `first`, `moves` and `problem`."""
+
+    def __init__(self, bounds: Any, mutant: str = "") -> None:
+        self.bounds = bounds
+        self.mutant = mutant
+        self._states: Numbers[Any] = Numbers()
+
+    def first(self) -> Any:
+        """Return the initial state."""
+        raise NotImplementedError
+
+    def moves(self, now: Any) -> Iterator[tuple[str, Any]]:
+        """Yield the label and the result of each step."""
+        raise NotImplementedError
+
+    def problem(self, now: Any) -> str:
+        """Return the violation in a state, or an empty string."""
+        raise NotImplementedError
+
+    def initial(self) -> int:
+        return self._states.intern(self.first())
+
+    def steps(self, state: int) -> list[tuple[str, int]]:
+        return [(label, self._states.intern(after)) for label, after in self.moves(self._states[state])]
+
+    def violation(self, state: int) -> str:
+        return self.problem(self._states[state])
+
+    def changes(self, before: int, after: int) -> list[str]:
+        return []  # the labels say what changes
+
+
+@dataclass(frozen=True, slots=True)
+class Mutant:
+    """One rule switched off. See `traces.AnyMutant`."""
+
+    name: str
+    rule: str
+    make: Callable[[Any, str], TupleWorld]
+    bounds: Any
+    strict: bool = False
+    slow: bool = False
+    needless: str = ""
+    folder: Path = Path(__file__).parent / "traces"
+
+    def world(self, *, strict: bool, recorded: bool = False, with_the_rule: bool = False) -> TupleWorld:
+        """Return the world to search."""
+        return self.make(self.bounds, "" if with_the_rule else self.name)
+
+
+def with_item(items: tuple[Any, ...], index: int, item: Any) -> tuple[Any, ...]:
+    """Return the tuple with one item replaced."""
+    return (*items[:index], item, *items[index + 1 :])

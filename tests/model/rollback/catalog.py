@@ -1,0 +1,26 @@
+"""The worlds and mutants of rollbacks."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from tests.model.rollback import clones, volume_stamp, write_back
+
+HEADER = "| model | bounds | states | depth | seconds |\n|---|---|---|---|---|"
+_MODELS = {"volume stamp": volume_stamp, "write-back": write_back, "clones": clones}
+
+
+def _describe(bounds: NamedTuple) -> str:
+    limits = (
+        name if limit is True else f"{name} {limit}" for name, limit in bounds._asdict().items() if limit
+    )
+    return ", ".join(limits).replace("_", " ")
+
+
+WORLDS = [
+    (f"| {name} | {_describe(bounds)} |", partial(model.World, bounds))
+    for name, model in _MODELS.items()
+    for bounds in model.WORLDS
+]
+MUTANTS = tuple(mutant for model in _MODELS.values() for mutant in model.MUTANTS)
