@@ -48,6 +48,7 @@ COMMANDS = {
     "uncordon": ("scaling", "Assign partitions to brokers again."),
     "users": ("users", "Add, remove and list SASL users."),
     "tier": ("tier", "Inspect and verify tiered storage, or restore from it."),
+    "recover": ("recover", "Decide how to continue after a restore from an older backup."),
     "completion": ("completion", "Print the shell completion script."),
 }
 

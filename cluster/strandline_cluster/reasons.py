@@ -267,6 +267,11 @@ class Reason(StrEnum):
         "Restore again with a newer spec.image, or upgrade and reset the share groups.",
         Effect.WARNING,
     )
+    RECOVERY_HELD = (
+        "RecoveryHeld",
+        "Sync Git or correct the objects that the message names, then accept what remains.",
+        Effect.NEEDS_ACTION,
+    )
     DELETING = "Deleting", "Wait: it is being deleted.", Effect.WAITING, Listing.SUMMARY
     NOT_UNDELETED = "NotUndeleted", "Choose one of the topics that the message lists.", Effect.NOTE
     BROKERS_NOT_REPORTING = (

@@ -36,6 +36,7 @@ from strandline_cli.dev.processes import (
 )
 from strandline_cli.output import printable
 from strandline_cli.store import summary
+from strandline_cli.store.incidents import awaited_actions, incidents_of
 from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
 from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
@@ -52,6 +53,7 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_cluster.suspension import suspension_of
@@ -64,6 +66,7 @@ from strandline_operator.controller.manager import Environment, build_controller
 from strandline_operator.controller.mirror_status import reject_without_kubernetes
 from strandline_operator.controller.objects import run_objects
 from strandline_operator.controller.scaling import broker_count, may_remove
+from strandline_operator.controller.user_writes import in_background
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -122,6 +125,7 @@ class DevSession:
             auto_create_topics=True,
             poll_interval_s=TIERS_INTERVAL_S,
             open_store=self.store.in_namespace,
+            has_volumes=self._has_volumes,
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
         self._controller_tasks["mirrors"] = partial(
@@ -169,6 +173,9 @@ class DevSession:
             click.echo(f"Error: {self._failure}", err=True)
             return 1
         return 0
+
+    async def _has_volumes(self) -> bool:
+        return self._options.data_dir.any_broker_volume() is not None
 
     async def _reject_outsiders(self) -> None:
         await keep_rejecting_outsiders(self.store, self.controller.view)
@@ -301,8 +308,7 @@ class DevSession:
                 return
         if view.cluster is not None and view.cluster.suspended:
             self.note("the cluster is suspended; apply its Cluster with suspended: false to wake it")
-        await view.wait_until(self._all_brokers_run)
-        await self.controller.quiet.wait()
+        await self._wait_until_serving_or_stalled(view)
         self._ready = True
         console = DevConsole(self._options.data_dir, self._options.port)
         self.note(console.listen())
@@ -320,6 +326,36 @@ class DevSession:
                 lambda view: self._all_brokers_run(view) and self._broker_ids() != self._announced
             )
             self._announce_ready()
+
+    async def _wait_until_serving_or_stalled(self, view: ClusterView) -> None:
+        """Wait until the cluster serves, or until a recovery needs an action. Print the action."""
+
+        async def serve() -> None:
+            await view.wait_until(self._all_brokers_run)
+            await self.controller.quiet.wait()
+
+        async with (
+            in_background(serve()) as serving,
+            in_background(view.wait_until(self._is_stalled)) as stalled,
+        ):
+            await asyncio.wait((serving, stalled), return_when=asyncio.FIRST_COMPLETED)
+        for line in awaited_actions(incidents_of(view.cluster.status if view.cluster is not None else {})):
+            self.note(f"warning: {printable(line)}")
+
+    def _is_stalled(self, view: ClusterView) -> bool:
+        """Return whether all brokers have started, and cannot serve before an administrator chooses a history."""
+        status = view.cluster.status if view.cluster is not None else {}
+        started = {
+            lease.broker_id
+            for lease in view.leases.values()
+            if lease.held and lease.incarnation != self._former.get(lease.broker_id)
+        }
+        return (
+            recovery_of(view.state).is_frozen
+            and summary.condition(status, "Stalled").get("status") == "True"
+            and recovery_of(view.state).incident in summary.condition(status, "Stalled").get("message", "")
+            and started.issuperset(self._broker_ids())
+        )
 
     def _announce_ready(self) -> None:
         leases = self.controller.view.leases
@@ -375,7 +411,7 @@ class DevSession:
         view = self.controller.view
 
         def changed(change: Change) -> None:
-            if change.kind in (CLUSTER, CLUSTER_STATE):
+            if change.kind in (CLUSTER, CLUSTER_STATE) or is_store_older(view.state, view.leases):
                 self._scale.set()
 
         stop_listening = view.on_change(changed)
@@ -396,14 +432,14 @@ class DevSession:
         if view.cluster is None or self._end.is_set():
             return None
         processes = self.supervisor.processes
-        is_stopped = suspension_of(view.state).is_stopped
+        is_stopped = suspension_of(view.state).is_stopped and not is_store_older(view.state, view.leases)
         if is_stopped:
             self._announced = []  # The wake prints another `ready` line.
         for process in reversed(processes[:]):
             if is_stopped or may_remove(view.state, process.broker_id):
                 self.supervisor.end(process, STOP_DEADLINE_S)
         problem = ""
-        count = broker_count(view.state, view.cluster.replicas, len(processes))
+        count = broker_count(view.state, view.cluster.replicas, len(processes), view.leases)
         # Brokers exit in any order, so the ids have gaps until the last one has exited.
         for broker_id in () if any(one.ending for one in processes) else range(len(processes), count):
             try:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections import ChainMap
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 from uuid import UUID
@@ -21,6 +21,7 @@ from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    MALFORMED,
     TOPIC,
     TOPIC_FINALIZER,
     ClusterState,
@@ -30,7 +31,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller import restore, suspension, tenants
+from strandline_operator.controller import hold, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
@@ -68,6 +69,7 @@ _STABLE = {
     Reason.OUTSIDE_TENANT,
     Reason.TENANCY_SUSPENDED,
     Reason.RESTORING,
+    Reason.RECOVERY_HELD,
 }
 
 
@@ -86,6 +88,8 @@ class DecisionCache:
     hidden_usage: dict[str, Usage] = field(default_factory=dict)
     # Topics that keep records beyond their tenant's retention limits.
     over_retention: set[str] = field(default_factory=set)
+    # During a hold, what its end would do to each topic that differs.
+    held: dict[str, list[str]] = field(default_factory=dict)
     # Topics with a partition that is not led by its preferred replica.
     imbalanced: set[str] = field(default_factory=set)
     # The replication factors that topics are moving to, by topic id, and those ids by name.
@@ -119,7 +123,7 @@ class Decision:
 
 def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     """Return what to do, and change neither argument. `world.inventory.changed` must cover all changes since `previous`."""
-    world = suspension.restrict(world)
+    world = suspension.restrict(hold.restrict(world))
     has_elections = not world.suspension.is_stopped
     names, cache = _select_topics(world, previous or DecisionCache())
     examined = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
@@ -150,7 +154,9 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     times = [
         sets.purge_at_ms
         for sets in world.inventory.deleted.values()
-        if sets.topic_id not in world.purged and not world.may_be_undeleted(sets)
+        if sets.topic_id not in world.purged
+        and not world.may_be_undeleted(sets)
+        and not world.recovery.is_held
     ]
     times += (at_ms for at_ms in (scaling.wake_at_ms, suspending.wake_at_ms) if at_ms is not None)
     decision.wake_at_ms = min(times, default=None)
@@ -158,7 +164,8 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         served = _served(world, world.inventory.sets_named(name))
         cache.tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
-    _decide_cluster_status(world, decision, (*internal.problems, *scaling.problems), internal)
+    held = _decide_hold(world, names, decision) if world.recovery.is_held else ()
+    _decide_cluster_status(world, decision, (*held, *internal.problems, *scaling.problems), internal)
     decision.quiet &= not decision.actions and world.settled and not tenants.unlisted(world)
     return decision
 
@@ -183,6 +190,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
             names |= previous.over_limit
         cache.over_limit = previous.over_limit - names
         cache.over_retention = previous.over_retention.copy()
+        cache.held = {name: changes for name, changes in previous.held.items() if name not in names}
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
@@ -260,6 +268,25 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     return is_idle and not write.flips
 
 
+def _decide_hold(world: World, names: set[str], decision: Decision) -> Sequence[Problem]:
+    """Add the end of the hold to the decision, or return why the hold continues."""
+    held, is_rewriting = decision.cache.held, False
+    for name in names:
+        try:
+            changes = topic_hold.differences(world, name)
+        except MALFORMED as error:
+            changes = [f"Topic {name} cannot be compared: {error!r}"]
+        if changes:
+            held[name] = changes
+        if (topic := world.owner(name)) is not None and topic_hold.needs_rewrite(world, topic):
+            is_rewriting |= Key(TOPIC, "", topic.name) not in world.rejected_writes
+    differences = [change for name in sorted(held) for change in held[name]]
+    outcome = hold.decide_hold(world, differences, is_rewriting=is_rewriting)
+    decision.actions += outcome.actions
+    decision.quiet &= world.user_differences is not None
+    return outcome.problems
+
+
 def _decide_partitions(
     world: World, names: set[str], placer: Placer, decision: Decision, goals: Goals
 ) -> None:
@@ -294,6 +321,7 @@ def _shared_inputs(world: World) -> object:
         world.format_version,
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
+        world.recovery,
         (world.suspension.is_stopped, world.suspension.brokers),
     )
 
@@ -338,6 +366,16 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
 
 def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
+    try:
+        waiting = topic_hold.decide_held(world, topic) or _decide_waiting(world, topic)
+        return waiting or decide_topic(world, topic, placer)
+    except Exception as error:
+        logger.exception("cannot reconcile Topic %s", topic.name)
+        return Outcome(problems=[internal_error(error)])
+
+
+def _decide_waiting(world: World, topic: Topic) -> Outcome | None:
+    """Return the decision about a Topic that is paused or waits for a restore from the bucket."""
     if is_paused(topic.meta) and not topic.deleting and tenants.admission_problem(world, topic) is None:
         exists = world.live_sets(topic.topic_name) is not None
         message = (
@@ -346,11 +384,7 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
         return Outcome(problems=[Problem(Reason.PAUSED, message, Effect.NOTE if exists else Effect.WAITING)])
     if restore.holds(world, topic):
         return Outcome(problems=[restore.TOPIC_WAITS])
-    try:
-        return decide_topic(world, topic, placer)
-    except Exception as error:
-        logger.exception("cannot reconcile Topic %s", topic.name)
-        return Outcome(problems=[internal_error(error)])
+    return None
 
 
 def _decide_cluster_status(

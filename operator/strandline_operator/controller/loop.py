@@ -37,6 +37,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
@@ -111,7 +112,20 @@ class _Platform(NamedTuple):
 
 
 class Controller:
-    """Runs one Cluster until cancelled."""
+    """Runs one Cluster until cancelled.
+
+    `monotonic` times Leases and the queue. `now_ms` is the wall clock for timestamps and grace periods.
+
+    `notify` must not block. `observed` is what this process saw of the Leases as a standby. `on_pass` receives the
+    duration of each pass and whether it failed. `auto_create_topics` is the default for a new cluster. Every
+    `check_interval_s`, an incremental decision is compared with a full one.
+
+    `open_store` gives access to a tenant's namespace, and `dismiss` is called with a namespace that is no longer a
+    tenant. `confine` receives the limits of the tenants' Users in every pass.
+
+    `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
+    With `has_users`, a hold does not end by itself before `report_user_differences` is called.
+    """
 
     def __init__(
         self,
@@ -131,18 +145,8 @@ class Controller:
         dismiss: Callable[[str], None] = lambda _: None,
         confine: Callable[[Mapping[str, tenancy.Confinement]], None] = lambda _: None,
         has_volumes: Callable[[], Awaitable[bool]] | None = None,
+        has_users: bool = False,
     ) -> None:
-        """`monotonic` times Leases and the queue. `now_ms` is the wall clock for timestamps and grace periods.
-
-        `notify` must not block. `observed` is what this process saw of the Leases as a standby. `on_pass` receives the
-        duration of each pass and whether it failed. `auto_create_topics` is the default for a new cluster. Every
-        `check_interval_s`, an incremental decision is compared with a full one.
-
-        `open_store` gives access to a tenant's namespace, and `dismiss` is called with a namespace that is no longer a
-        tenant. `confine` receives the limits of the tenants' Users in every pass.
-
-        `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
-        """
         self.view = ClusterView(store, cluster_name, kinds=CONTROLLER_KINDS, rng=rng)
         # Set while there is nothing to do or to wait for.
         self.quiet = asyncio.Event()
@@ -160,6 +164,10 @@ class Controller:
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
         self._has_volumes = has_volumes
+        self._has_users = has_users
+        # The last report of the Users' controller, by era.
+        self._user_differences: dict[int, tuple[str, ...] | None] = {}
+        self._listed_era = 0
         self._dismiss = dismiss
         self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
         self.tenant_statuses: list[dict[str, Any]] = []
@@ -247,6 +255,12 @@ class Controller:
         """Set the brokers' problems, repairs and scrubs for statuses."""
         if health != self._health:
             self._health = health
+            self._enqueue()
+
+    def report_user_differences(self, era: int, differences: tuple[str, ...] | None) -> None:
+        """Set what the Users would change after the hold of an era, or None if that is unknown."""
+        if self._user_differences != {era: differences}:
+            self._user_differences = {era: differences}
             self._enqueue()
 
     def topics(self) -> tuple[TopicSets, ...]:
@@ -338,6 +352,7 @@ class Controller:
 
     async def _pass(self, applied: Applied) -> None:
         """Decide and write once."""
+        await self._list_after_write_back()
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
             # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing.
@@ -349,6 +364,8 @@ class Controller:
         world = await self._observe_with_tenants()
         if has_volumes:
             world = dataclasses.replace(world, has_volumes=True)
+        if world.recovery.is_held and world.recovery.era != self._listed_era:
+            return  # The hold began during this pass, and its event has enqueued the next one.
         decision = self._decide(world)
         self._start_timers(world, decision)
         self._writer.begin_pass([*decision.actions, *decision.later])
@@ -372,6 +389,18 @@ class Controller:
         if applied.written:
             await self._writer.wait_until_seen(applied)
             self._queue.add(_PASS)  # The writes may allow the next step.
+
+    async def _list_after_write_back(self) -> None:
+        """List everything when a hold begins. A watch that missed the restore would hide the differences."""
+        recovery = recovery_of(self.view.state)
+        if not recovery.is_held or recovery.era == self._listed_era:
+            return
+        self._tenants.follow_namespaces(is_needed=False)
+        self._tenants.follow_tenants("", ())
+        for kind in (CLUSTER, TOPIC, PARTITION_SET):
+            if not await self.view.refresh(kind):
+                raise Unavailable(f"the recovered {kind} objects cannot be listed")
+        self._listed_era = recovery.era
 
     async def _apply(self, actions: Iterable[Action], priority: Priority, applied: Applied) -> None:
         """Apply the Cluster's own actions, then the Topics' actions in the order of the queue, and requeue the Topics."""
@@ -508,6 +537,7 @@ class Controller:
             room=self._room,
             measurements=self._measurements,
             health=self._health,
+            user_differences=self._user_differences.get(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
             full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
             storage={lease.broker_id: lease.storage for lease in reports},

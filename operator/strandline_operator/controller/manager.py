@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import random
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -40,6 +40,7 @@ class Environment(NamedTuple):
     observed: Observation | None = None
     on_pass: Callable[[float, bool], None] = lambda _duration_s, _failed: None
     on_users: Callable[[UserController], None] = lambda _: None
+    has_volumes: Callable[[], Awaitable[bool]] | None = None
 
 
 def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks]:
@@ -68,7 +69,10 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         open_store=env.open_store,
         dismiss=env.dismiss,
         confine=users.confine,
+        has_volumes=env.has_volumes,
+        has_users=True,
     )
+    users.follow_recoveries(controller.view, controller.report_user_differences)
     fetch = BrokerHttp(env.http_endpoint).fetch
     poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
     tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}

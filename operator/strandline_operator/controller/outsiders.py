@@ -13,7 +13,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound
 from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
 from strandline_operator.controller.conditions import Problem
-from strandline_operator.controller.status import status_patch, topic_status
+from strandline_operator.controller.status import recorded_partitions, status_patch, topic_status
 from strandline_operator.controller.topics import release_only
 from strandline_operator.controller.users import write_status
 from strandline_operator.controller.world import World
@@ -57,10 +57,17 @@ async def reject_outsiders(
         await report_to_users(store, namespace, reference, problem(USER, _USER_FIELDS), now_ms)
     if tenant is not None:
         return True
-    return await _reject_topics(store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms)
+    has_brokers = (
+        is_running and cluster is not None and bool(cluster.status.get("replicas") or cluster.suspended)
+    )
+    return await _reject_topics(
+        store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms, has_brokers=has_brokers
+    )
 
 
-async def _reject_topics(store: ClusterStore, address: str, problem: Problem, now_ms: int) -> bool:
+async def _reject_topics(
+    store: ClusterStore, address: str, problem: Problem, now_ms: int, *, has_brokers: bool
+) -> bool:
     is_done = True
     for obj in (await store.list(TOPIC))[0]:
         with contextlib.suppress(NotFound, *MALFORMED):
@@ -68,6 +75,8 @@ async def _reject_topics(store: ClusterStore, address: str, problem: Problem, no
             if topic.cluster != address:
                 continue
             status = topic_status(World(address, now_ms), topic, None, [problem], None)
+            if has_brokers:
+                status |= recorded_partitions(topic)
             try:
                 if status != topic.status and not topic.deleting:
                     await write(store, status_patch(TOPIC, topic.meta, status))

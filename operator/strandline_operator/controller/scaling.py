@@ -15,7 +15,7 @@ none.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 
@@ -25,17 +25,20 @@ from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ANNOTATION_RETIRED,
     LEASE,
+    BrokerLease,
     ClusterState,
     Leaving,
     PartitionState,
     Rebalance,
 )
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import is_store_older, named_brokers, recovery_of
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.balancing import hot_partitions
 from strandline_operator.controller.conditions import Problem, name_brokers
+from strandline_operator.controller.hold import newest_cluster
 from strandline_operator.controller.reassignments import blocker
 from strandline_operator.controller.rebalances import (
     Intent,
@@ -53,11 +56,15 @@ from strandline_operator.controller.world import World, is_paused
 def may_remove(state: ClusterState | None, broker_id: int) -> bool:
     """Return whether a broker is empty and stays empty, so that it may be removed. Only purging a Cluster skips this."""
     entry = state.leaving.get(broker_id) if state is not None else None
-    return entry is not None and entry.removing
+    return entry is not None and entry.removing and not recovery_of(state).is_frozen
 
 
-def broker_count(state: ClusterState | None, wanted: int, running: int) -> int:
+def broker_count(
+    state: ClusterState | None, wanted: int, running: int, leases: Mapping[int, BrokerLease] = {}
+) -> int:
     """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal."""
+    if is_store_older(state, leases):
+        return max(wanted, running, *(broker_id + 1 for broker_id in named_brokers(state, leases)))
     return 0 if suspension_of(state).is_stopped else member_count(state, wanted, running)
 
 
@@ -67,6 +74,8 @@ def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
     Brokers are removed from the highest id down, as far as `may_remove` allows. A broker that is being removed does not
     return before it is gone. A leaving broker that is not running is started, so that it can be emptied.
     """
+    if (newest := newest_cluster(recovery_of(state).hold)) is not None:
+        wanted = max(wanted, newest.replicas)
     running = max(running, suspension_of(state).brokers)
     brokers = {*range(running), *(state.leaving if state is not None else ())}
     needed = max((broker_id for broker_id in brokers if not may_remove(state, broker_id)), default=-1) + 1
@@ -78,7 +87,7 @@ def decide_scaling(world: World) -> Scaling:
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return Scaling()
-    if is_paused(cluster.meta) or cluster.suspended or world.suspension.phase:
+    if is_paused(cluster.meta) or cluster.suspended or world.suspension.phase or world.recovery.is_held:
         return Scaling()  # Running moves continue, and an empty broker is not removed.
     decision = Scaling()
     assigned = _Assignments(world)

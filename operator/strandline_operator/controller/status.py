@@ -227,8 +227,7 @@ def topic_status(
     status: dict[str, Any] = {"observedGeneration": topic.meta.generation, "topicName": topic.topic_name}
     found = list(problems)
     if any(problem.reason is Reason.PARTITIONS_LOST for problem in found):
-        # Keep the recorded count, or the next decision would treat the topic as new.
-        status |= {key: topic.status[key] for key in ("topicId", "partitions") if key in topic.status}
+        status |= recorded_partitions(topic)
     elif sets is not None and sets.head.slice_index == 0:
         counts = count(sets, world, factor)
         found += partition_problems(counts)
@@ -243,6 +242,9 @@ def topic_status(
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))
     elif not found:
         found.append(Problem(Reason.CREATING, "partitions are being created"))
+    # A cluster in which no broker has registered is new, and the status describes its predecessor.
+    if world.leases and not restore.is_restoring(world):
+        status |= recorded_partitions(topic) | status
     status["conditions"] = conditions(
         suspension.topic_problems(world, found),
         ready_message="every partition has a leader",
@@ -251,6 +253,11 @@ def topic_status(
         now_ms=world.now_ms,
     )
     return status
+
+
+def recorded_partitions(topic: Topic) -> dict[str, Any]:
+    """Return the fields that a new status must keep. Without them, lost partitions would be created again, empty."""
+    return {key: topic.status[key] for key in ("topicId", "partitions") if key in topic.status}
 
 
 def _health_fields(world: World, topic: Topic, sets: TopicSets) -> dict[str, Any]:

@@ -44,6 +44,8 @@ def record_owners(world: World, name: str) -> Iterator[Action]:
     for sets in world.sets_named(name):
         if sets.head.owner is None and not world.tenancy.tenants:
             continue
+        if sets.head.owner is not None and world.recovery.is_held:
+            continue
         head, manager = sets.head, None if sets.deleting else world.owner(name)
         wanted = tenancy.next_owner(world.tenancy, name, head.owner, manager, world.listed_tenants)
         if wanted == head.owner:

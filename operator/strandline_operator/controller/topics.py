@@ -99,15 +99,13 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message))
         return outcome
     sets = world.live_sets(topic.topic_name)
-    if (preparation := _prepare(world, topic, sets)) is not None:
+    if (preparation := prepare(world, topic, sets)) is not None:
         outcome.actions.append(preparation)
         outcome.problems.append(_creating())
         return outcome
     if sets is not None and not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
-    config = _effective_config(world, topic, sets, outcome.problems)
-    if config is not None:
-        config = _with_mirror_settings(world, config, sets, outcome.problems)
+    config = desired_config(world, topic, sets, outcome.problems)
     if sets is None:
         _create_or_undelete(world, topic, config, outcome, placer)
     else:
@@ -144,7 +142,7 @@ def _tenant_of(world: World, topic: Topic) -> Tenant | None:
     return tenancy.tenant_of_topic(tenants, name, world.recorded_owner(name))
 
 
-def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
+def prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
     """Return the write that must precede all others: the finalizer, and the values of an adopted or undeleted topic.
 
     Both are one write, so a Topic with the finalizer has adopted its topic, and a setting that it omits later is unset.
@@ -247,7 +245,8 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
     """
     recorded = int(topic.status.get("partitions") or 0)
     present = sets.partition_count if sets is not None else 0
-    if present >= recorded:
+    is_replaced = sets is not None and _recorded_id(topic) not in (None, sets.topic_id)
+    if present >= recorded or is_replaced:
         return None
     return Problem(
         Reason.PARTITIONS_LOST,
@@ -255,6 +254,27 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
         "brokers keep their records. Restore the PartitionSet objects from a backup; or, to give the records up, set "
         "deletionPolicy Delete, delete this Topic and apply it again, which creates an empty topic",
     )
+
+
+def was_deleted(world: World, topic: Topic) -> bool:
+    """Return whether the topic that a Topic's status names is hidden or purged."""
+    topic_id = _recorded_id(topic)
+    return topic_id in world.purged or topic_id in world.inventory.deleted
+
+
+def _recorded_id(topic: Topic) -> UUID | None:
+    return parse_topic_id(topic.status.get("topicId") or "")
+
+
+def _creation_problem(world: World, topic: Topic, topic_id: UUID) -> Problem | None:
+    """Return why a Topic must not create an empty topic with this id."""
+    if topic_id in world.purged or topic_id in world.inventory.deleted:
+        message = (
+            f"the topic {topic.topic_name} was deleted; delete this Topic, and apply it again for an empty topic. "
+            f"{ANNOTATION_UNDELETE} brings the records back until they are purged"
+        )
+        return Problem(Reason.NOT_UNDELETED, message, Effect.BLOCKED)
+    return None if was_deleted(world, topic) else _lost_partitions(topic, None)
 
 
 def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
@@ -300,9 +320,8 @@ def _create_or_undelete(
     if not _enough_brokers(world, topic.replicas, outcome.problems):
         return
     topic_id = derive_topic_id(topic.uid, topic.topic_name)
-    lost = _lost_partitions(topic, None)
-    if lost:
-        outcome.problems.append(lost)
+    if (problem := _creation_problem(world, topic, topic_id)) is not None:
+        outcome.problems.append(problem)
         return
     where = _chosen_replicas(topic, outcome.problems)
     more = Usage(1, topic.partitions)
@@ -312,6 +331,14 @@ def _create_or_undelete(
         return
     outcome.actions += place(world, topic, topic_id, {}, config, topic.replicas, placer, where)
     outcome.problems.append(_creating())
+
+
+def desired_config(
+    world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
+) -> dict[str, str] | None:
+    """Return the config that a Topic's slices should have. If it is invalid, add to `problems` and return None."""
+    config = _effective_config(world, topic, sets, problems)
+    return _with_mirror_settings(world, config, sets, problems) if config is not None else None
 
 
 def _effective_config(
@@ -618,6 +645,8 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
                     (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
                 )
                 actions.append(Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices))
+    if world.recovery.is_held:
+        return actions, False
     due = sorted(
         (sets.topic_name, sets.topic_id)
         for sets in world.inventory.deleted.values()

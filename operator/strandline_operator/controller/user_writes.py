@@ -16,7 +16,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from typing import Any, Final, TypeVar
 
 from strandline_cluster.acl import AclRule, Permission
-from strandline_cluster.model import ACCESS_RULES, LABEL_CLUSTER, AccessRules, Object
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    AccessRules,
+    ClusterState,
+    Object,
+    Recovery,
+    cluster_state_name,
+)
 from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.user_credentials import (
@@ -28,6 +37,7 @@ from strandline_cluster.user_credentials import (
     read_credentials,
 )
 from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,
     ANNOTATION_USERNAME,
@@ -97,8 +107,20 @@ async def is_done_before(task: asyncio.Task[Any], event: asyncio.Event) -> bool:
 class Enforcement:
     """One attempt to bring the store in line with the declared Users. `plans` and `problems` are by key."""
 
-    def __init__(self, store: ClusterStore, cluster: str, changed: asyncio.Event | None = None) -> None:
-        """Prepare an attempt. The caller sets `changed` when a User changes during the attempt."""
+    def __init__(
+        self,
+        store: ClusterStore,
+        cluster: str,
+        changed: asyncio.Event | None = None,
+        recovery: Recovery | None = None,
+    ) -> None:
+        """Prepare an attempt. The caller sets `changed` when a User changes during the attempt.
+
+        `recovery` is the last known one. It applies if the ClusterState cannot be read, so that revocations continue.
+        """
+        self.recovery = recovery
+        # During a hold, what its end would change. None if the Users were not compared.
+        self.differences: tuple[str, ...] | None = None
         self._changed = changed or asyncio.Event()
         self._store = store
         self._cluster = cluster
@@ -116,10 +138,21 @@ class Enforcement:
         """The stored state, including the writes so far."""
         return Stored(self._credentials, self._rules, self._privileged)
 
-    async def run(self, declared: Declared, *, revoke_only: bool = False) -> None:
+    async def run(
+        self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
+    ) -> None:
         """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
         unreadable, unlisted = await asyncio.gather(self._read_credentials(), self._list_rules())
-        self.plans = plan_users(declared, self.stored, revoke_only=revoke_only)
+        # This read follows the list, so rules that a broker has written back are never planned without their hold.
+        await self._read_recovery()
+        if self.recovery is None or self.recovery.is_frozen:
+            return
+        plans = plan_users(declared, self.stored, revoke_only=revoke_only)
+        if self.recovery.is_held:
+            if hold is None or hold.era != self.recovery.era or self._rules is None:
+                return
+            self.differences = tuple(hold.restrict(plans, self._rules))
+        self.plans = plans
         unsettled = unreadable or await self._revoke_credentials()
         if unsettled is not None:
             self.problems |= {
@@ -142,6 +175,16 @@ class Enforcement:
             )
             if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
                 self.problems.setdefault(key, _WAITING)
+
+    async def _read_recovery(self) -> None:
+        try:
+            state = await self._store.get(CLUSTER_STATE, cluster_state_name(self._cluster))
+        except NotFound:
+            self.recovery = Recovery()
+        except StoreError as error:
+            self._failed("the ClusterState", error)
+        else:
+            self.recovery = ClusterState.from_object(state).recovery
 
     def _failed(self, what: str, error: StoreError) -> Problem:
         logger.warning(

@@ -21,7 +21,17 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from strandline_cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
+from strandline_cluster.model import (
+    CLUSTER,
+    MALFORMED,
+    USER,
+    Cluster,
+    ClusterState,
+    Recovery,
+    RecoveryPhase,
+    User,
+    is_object_name,
+)
 from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
@@ -32,6 +42,7 @@ from strandline_operator.controller.conditions import (
     internal_error,
     is_rejected_as_outsider,
 )
+from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import Connection, Login, Passwords, sync_password
 from strandline_operator.controller.user_plans import (
     Declared,
@@ -51,6 +62,7 @@ _FIRST_LIST_TIMEOUT_S: Final = 2.0
 # The rejected Users of one namespace that get a new status in one pass. More would delay other tenants' passwords.
 _REJECTIONS_PER_PASS: Final = 50
 _Result = TypeVar("_Result")
+ReportDifferences = Callable[[int, tuple[str, ...] | None], None]
 
 
 class _WatchedNamespace(NamedTuple):
@@ -101,6 +113,21 @@ class UserController:
         self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER), rng=rng)
         self.view.on_change(self._on_change)
         self._latest = Enforcement(store, cluster)
+        # The last known recovery, or None before the ClusterState was first read.
+        self._recovery: Recovery | None = None
+        self._hold: UserHold | None = None
+        self._report_differences: ReportDifferences = lambda era, differences: None
+
+    def follow_recoveries(self, view: ClusterView, report: ReportDifferences) -> None:
+        """Run a pass when the recovery in a view of the ClusterState changes, and report the differences of each hold."""
+
+        def on_change(change: Change) -> None:
+            if isinstance(change.new, ClusterState) and change.new.recovery != self._recovery:
+                self._recovery = change.new.recovery
+                self.request_pass()
+
+        self._report_differences = report
+        view.on_change(on_change)
 
     def request_pass(self) -> None:
         """Run a pass soon, because the address for clients may have changed."""
@@ -172,7 +199,8 @@ class UserController:
                 if key in current and may_issue_credential(current[key], key, latest.stored)
             }
         )
-        if self._knows_all_users:
+        is_recovered = latest.recovery is not None and latest.recovery.phase is RecoveryPhase.DONE
+        if self._knows_all_users and is_recovered:
             await self._passwords.keep_only(_password_holders(latest.plans.values()))
         problems = {key: login.problem for key, login in logins.items() if login.problem is not None}
         needs_retry = any(problem.reason is Reason.APPLYING for problem in problems.values())
@@ -208,9 +236,26 @@ class UserController:
         )
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
-        self._latest = Enforcement(self._store, self._cluster, self._wake)
-        await self._latest.run(declared, revoke_only=cluster is None)
+        self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery)
+        await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold)
+        if self._recovery is None:
+            self._recovery = self._latest.recovery
+        await self._follow_hold(self._latest)
         return cluster
+
+    async def _follow_hold(self, enforcement: Enforcement) -> None:
+        """List the Users when a hold begins, because a watch may have missed the restore. Then report the differences."""
+        recovery = enforcement.recovery
+        if recovery is None or not recovery.is_held:
+            self._hold = None
+        elif self._hold is not None and self._hold.era == recovery.era:
+            self._report_differences(recovery.era, enforcement.differences if self._knows_all_users else None)
+        else:
+            while self._others:
+                self._others.popitem()[1].following.cancel()
+            if await self.view.refresh(CLUSTER) and await self.view.refresh(USER):
+                self._hold = UserHold(recovery.era)
+            self._queue.add(Key(USER, "", self._cluster))
 
     async def _while_enforcing(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Return the result of `work`, and enforce every change that arrives in the meantime."""

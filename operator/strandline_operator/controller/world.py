@@ -311,6 +311,8 @@ class World:
     listed_tenants: frozenset[str] = frozenset()
     # Volumes of an earlier run may exist. This is known only while there is no ClusterState.
     has_volumes: bool = False
+    # During a hold, what the Users would change. None until all Users were compared.
+    user_differences: tuple[str, ...] | None = ()
     # An existing index of `topics` and `sets`, if the caller maintains one.
     shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 
@@ -345,7 +347,15 @@ class World:
 
     @cached_property
     def tenancy(self) -> Tenancy:
-        """The Cluster's tenants."""
+        """The Cluster's tenants. During a recovery, exactly the recorded grants apply."""
+        if self.recovery.is_frozen or self.recovery.is_held:
+            recorded = recorded_tenants(self.state)
+            return Tenancy(recorded, recorded, obstacle=self.requested_tenancy.obstacle)
+        return self.requested_tenancy
+
+    @cached_property
+    def requested_tenancy(self) -> Tenancy:
+        """The tenants that follow from the Cluster's spec and the labels of Namespaces."""
         recorded = recorded_tenants(self.state)
         return resolve(self.cluster, recorded, self.namespaces, self._topic_owners, self.format_version)
 

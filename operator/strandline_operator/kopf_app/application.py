@@ -38,6 +38,7 @@ from strandline_operator.kopf_app.orphans import ClusterKey, Orphans
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kopf_app.rolling import Turns
 from strandline_operator.kopf_app.standby import MAX_CLUSTERS, Standby
+from strandline_operator.kopf_app.volumes import has_claims
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
@@ -269,6 +270,7 @@ class ClusterOperation:
             observed=observed,
             on_pass=partial(record_pass, CONTROLLER_LOOP),
             on_users=partial(self._metrics.track_users, self._namespace, self._name),
+            has_volumes=partial(has_claims, KubernetesClient(self._api), self._namespace, self._name),
         )
         controller, tasks = build_controllers(self._name, environment)
         self._metrics.track_brokers(self._namespace, self._name, controller)

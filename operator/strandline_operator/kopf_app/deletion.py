@@ -6,6 +6,9 @@ finalizer is released regardless, and an Event says what may be left.
 
 The brokers run until the finalizer is released. If the Cluster has a bucket, they first flush for `Retain`, or mark the
 cluster as deleted in the bucket for `Delete` (design 7.6). A suspended Cluster is not woken for that.
+
+The deletion or its policy may come from an old backup, and no recovery can bring a volume back. So nothing is deleted if a
+broker finds that the store is older.
 """
 
 from __future__ import annotations
@@ -33,23 +36,28 @@ from strandline_cluster.model import (
     ObjectMeta,
     cluster_state_name,
 )
+from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.user_credentials import credentials_secret_name, new_credentials_secret
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.suspension import describe_flush, is_flushed
+from strandline_operator.controller.user_writes import in_background
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
-DEADLINE_S: Final = 25.0
+DEADLINE_S: Final = 35.0
 FLUSH_TIMEOUT_S: Final = 20.0
 FLUSH_BLOCKED_TIMEOUT_S: Final = 10.0
 MARK_TIMEOUT_S: Final = 5.0
 """The wait for the deletion mark, which counts towards `DEADLINE_S`."""
+RENEWAL_TIMEOUT_S: Final = 10.0
+"""The wait for the brokers to renew their Leases, which counts towards `DEADLINE_S` too."""
 _POLL_INTERVAL_S: Final = 0.5
 _READ_TIMEOUT_S: Final = 2.0
 _MAX_EVENT_LENGTH: Final = 1000
@@ -82,16 +90,20 @@ async def delete_cluster(
             events.post(namespace, Notice(CLUSTER, name, "NamespaceDeleted", message, warning=True), uid)
             return
         message = (
-            "volumes, partitions and their records stay while the namespace exists (deletionPolicy Retain); apply a "
-            "Cluster of this name again to "
-            "adopt them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
-            "labelled "
-            f"{LABEL_CLUSTER}={name} to purge them"
+            "volumes, partitions and their records stay while the namespace exists (deletionPolicy Retain); "
+            f"{_advice_for_retained(name)}"
         )
         events.post(namespace, Notice(CLUSTER, name, "Retained", message), uid)
         return
     try:
         async with asyncio.timeout(DEADLINE_S):
+            if await _may_be_outdated(store, name):
+                message = (
+                    "nothing is deleted despite deletionPolicy Delete, because the Cluster may come from an old backup; "
+                    f"{_advice_for_retained(name)}"
+                )
+                events.post(namespace, Notice(CLUSTER, name, "Retained", message, warning=True), uid)
+                return
             if has_bucket and (is_stopped or not await wait_for_deletion_mark(store, name, uid)):
                 when = "while it was suspended" if is_stopped else f"within {MARK_TIMEOUT_S:.0f} s"
                 message = (
@@ -109,6 +121,28 @@ async def delete_cluster(
     else:
         message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+
+
+def _advice_for_retained(name: str) -> str:
+    return (
+        "apply a Cluster of this name again to adopt the volumes, or delete the PersistentVolumeClaims, PartitionSets, "
+        f"ClusterState, AccessRules and Secret labelled {LABEL_CLUSTER}={name} to purge them"
+    )
+
+
+async def _may_be_outdated(store: ClusterStore, name: str) -> bool:
+    """Return whether a recovery is unfinished, after every running broker has had the chance to start one."""
+    view = ClusterView(store, name, kinds=(CLUSTER_STATE, LEASE))
+    async with in_background(view.run()):
+        await view.wait_fresh()
+        renewals = {lease.broker_id: lease.renew_time for lease in view.leases.values() if lease.held}
+
+        def have_renewed(_: ClusterView) -> bool:
+            return all(lease.renew_time != renewals.get(lease.broker_id) for lease in view.leases.values())
+
+        with contextlib.suppress(TimeoutError):  # Brokers that are down must not prevent a deletion.
+            await view.wait_until(have_renewed, RENEWAL_TIMEOUT_S)
+        return is_store_older(view.state, view.leases) or recovery_of(view.state).is_held
 
 
 async def _is_namespace_deleted(client: KubernetesClient, namespace: str) -> bool:

@@ -20,6 +20,7 @@ from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LABEL_CLUSTER,
+    BrokerLease,
     Cluster,
     ClusterState,
     Object,
@@ -42,7 +43,6 @@ from strandline_operator.kopf_app.listeners import (
 )
 from strandline_operator.kopf_app.restore import (
     authorization_problems,
-    is_restore_possible,
     removal_of_restore,
     restore_pod_problems,
     volume_problems,
@@ -119,6 +119,11 @@ _PAUSED: Final = Problem(
     f"annotation {ANNOTATION_PAUSED} to resume",
     Effect.NOTE,
 )
+_PAUSED_IN_RECOVERY: Final = Problem(
+    Reason.PAUSED,
+    f"the recovery cannot start brokers or grant them permissions; remove the annotation {ANNOTATION_PAUSED}",
+    Effect.BLOCKED,
+)
 
 
 class ResourceLoop:
@@ -194,6 +199,8 @@ class ResourceLoop:
             self._controller.mark_platform_outdated()
         if isinstance(change.new, ClusterState) and change.substantial:
             self._wake.set()  # A broker may have to be removed or restored.
+        if isinstance(change.new, BrokerLease) and change.new.frozen is not None and change.substantial:
+            self._wake.set()  # Its view may name brokers that must be started.
 
     async def _try_pass(self, backoff: Backoff) -> float:
         """Run one pass, and return the delay until the next."""
@@ -227,16 +234,19 @@ class ResourceLoop:
             return RESYNC_S
         observed = await self._observe(cluster.uid)
         state = await self._read_state()
-        blueprint = blueprint_of(
-            cluster, self._namespace, self._settings, observed, self.pods.pods.values(), state
-        )
+        if state is None:
+            return RESYNC_S  # The controller would mistake new claims for those of a lost cluster.
+        pods, leases = self.pods.pods.values(), self._controller.view.leases
+        blueprint = blueprint_of(cluster, self._namespace, self._settings, observed, pods, state, leases)
         if is_paused(cluster.meta):
             return await self._paused_pass(blueprint, observed, state)
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
-        if is_restore_possible(cluster, state) or authorization_problems(blueprint, observed, state):
+        if (state.restoring and not blueprint.writes_back) or authorization_problems(
+            blueprint, observed, state
+        ):
             return await self._restore_pass(blueprint, observed, state)
         desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
         desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
@@ -281,13 +291,8 @@ class ResourceLoop:
         self._report_status(blueprint, observed, (*problems, *self._rejected))
         if closing or not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
             return _FAST_POLL_S
-        awaited = (
-            missing
-            or unrouted
-            or len(self.pods.pods) < blueprint.replicas
-            or any(map(never_ran, self.pods.pods.values()))
-        )
-        return _SLOW_POLL_S if awaited else RESYNC_S
+        awaits_pods = len(self.pods.pods) < blueprint.replicas or any(map(never_ran, self.pods.pods.values()))
+        return _SLOW_POLL_S if missing or unrouted or awaits_pods else RESYNC_S
 
     async def _paused_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
@@ -297,11 +302,12 @@ class ResourceLoop:
         placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
         )
-        self._report_status(blueprint, observed, (_PAUSED, *self._rejected))
+        paused = _PAUSED_IN_RECOVERY if blueprint.writes_back else _PAUSED
+        self._report_status(blueprint, observed, (paused, *self._rejected))
         return RESYNC_S if placed else _FAST_POLL_S
 
     async def _restore_pass(
-        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
+        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState
     ) -> float:
         """Run the restore pod instead of the brokers. Return the seconds until the next pass."""
         template = merged_template(blueprint)
@@ -310,12 +316,10 @@ class ResourceLoop:
             *authorization_problems(blueprint, observed, state),
         ]
         # A running cluster whose ClusterState was deleted must not be advised to delete its volumes.
-        if state is not None and state.restoring and ("StatefulSet", blueprint.set_name) not in observed:
+        if state.restoring and ("StatefulSet", blueprint.set_name) not in observed:
             problems += await volume_problems(self._client, blueprint)
-        with_pod = (
-            state is not None
-            and bool(blueprint.cluster.spec.get("tiering"))
-            and not any(one.effect.is_stalled for one in problems)
+        with_pod = bool(blueprint.cluster.spec.get("tiering")) and not any(
+            one.effect.is_stalled for one in problems
         )
         desired, _ = await self._observe_desired(
             blueprint, restore_children(blueprint, with_pod=with_pod), observed

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 
-from strandline_cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
+from strandline_cluster.model import LABEL_CLUSTER, ClusterState, Object
 from strandline_cluster.reasons import Reason
-from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
+from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION
 from strandline_operator.controller.conditions import Problem, plural
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -15,11 +15,6 @@ from strandline_operator.kubernetes.pods import never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_set_name
 
 _MAX_REASON = 500
-
-
-def is_restore_possible(cluster: Cluster, state: ClusterState | None) -> bool:
-    """Whether brokers must not start, because a restore is unfinished or the controller has not decided yet."""
-    return state.restoring if state is not None else BootstrapSpec.of(cluster.spec).from_bucket != NEVER
 
 
 def authorization_problems(
@@ -55,7 +50,9 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
         return []
     message = (
         f"an earlier Cluster {blueprint.name} left {plural(len(claims), 'volume')} but no ClusterState. Volumes may hold "
-        "records that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
+        "records that the bucket lacks. To start from the volumes, delete the Cluster with deletionPolicy Retain, its "
+        "ClusterState and its PartitionSets, and apply the Cluster again. "
+        "To restore from the bucket and lose those records, run: kubectl delete "
         f"persistentvolumeclaims --namespace {blueprint.namespace} --selector {LABEL_CLUSTER}={blueprint.name}"
     )
     return [Problem(Reason.RESTORE_STALLED, message)]

@@ -29,6 +29,7 @@ from typing import Any, Final
 
 from strandline_cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import is_store_older
 from strandline_cluster.transitions import effective_min_isr
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, name_brokers
@@ -97,6 +98,10 @@ class RollingUpdate:
             for pod in pods
             if (broker_id := broker_id_of(pod)) is not None
         ]
+        # A restore of etcd can bring a replaced pod back, even before the watch has shown its deletion.
+        self._replaced &= {broker.pod["metadata"]["uid"] for broker in known}
+        if asyncio.get_running_loop().time() > self._restart_deadline:
+            self._replaced.clear()
         self._restarting = {
             broker_id
             for broker_id in self._restarting
@@ -140,6 +145,9 @@ class RollingUpdate:
         cluster = f"{self._namespace}/{self._cluster_name}"
         if unapplied and isinstance(outcome, Restart):
             outcome = Wait(f"brokers are not restarted until {unapplied} can be applied")
+        is_serving = isinstance(outcome, Restart) and outcome.broker_id in self._controller.live()
+        if is_serving and is_store_older(view.state, view.leases):
+            outcome = Wait("brokers are not restarted until the cluster's state is recovered")
         match outcome:
             case Restart():
                 first = self._turns.take(cluster) if changed_by_operator(stateful_set) else ""

@@ -7,12 +7,15 @@ old template. The CRD rejects a smaller size.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, LABEL_CLUSTER, Object
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem
@@ -23,6 +26,20 @@ from strandline_operator.kubernetes.objects import DEFAULT_SIZE
 logger = logging.getLogger(__name__)
 
 _NAMED: Final = 3
+
+
+async def has_claims(client: KubernetesClient, namespace: str, cluster_name: str) -> bool:
+    """Return whether a Cluster's brokers would start on existing claims. Raises Unavailable.
+
+    A StatefulSet finds its claims by name, so a claim that an administrator has created counts without any label.
+    """
+    try:
+        claims, _ = await client.list("PersistentVolumeClaim", namespace)
+    except ApiRejection as error:
+        raise Unavailable(f"the PersistentVolumeClaims cannot be listed: {error}") from error
+    pattern = re.compile(rf"{DATA_VOLUME}-{re.escape(cluster_name)}-broker-\d+")
+    names = (claim["metadata"]["name"] for claim in claims if not claim["metadata"].get("deletionTimestamp"))
+    return any(map(pattern.fullmatch, names))
 
 
 async def grow_volumes(

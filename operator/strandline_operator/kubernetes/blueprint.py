@@ -28,10 +28,12 @@ from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
     LABEL_CLUSTER,
+    BrokerLease,
     Cluster,
     ClusterState,
     Object,
 )
+from strandline_cluster.recovery import recovery_of
 from strandline_operator.controller.scaling import broker_count, member_count
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
@@ -336,6 +338,7 @@ class Blueprint:
     `template_size` is the immutable volume size of an existing
     StatefulSet. `running_image` is the brokers' current image, or empty for a new Cluster. `origin` is the serialized
     `Origin`. `traffic_policies` has the `externalTrafficPolicy` of each existing LoadBalancer Service by name.
+    `writes_back` means that brokers need the permissions to write their state back to an older store.
     """
 
     cluster: Cluster
@@ -348,6 +351,7 @@ class Blueprint:
     origin: str = ""
     pods: int = 0
     traffic_policies: Mapping[str, str] = field(default_factory=dict)
+    writes_back: bool = False
 
     @property
     def broker_ids(self) -> range:
@@ -535,6 +539,7 @@ def blueprint_of(
     observed: Mapping[tuple[str, str], Object],
     pods: Iterable[Object],
     state: ClusterState | None = None,
+    leases: Mapping[int, BrokerLease] = {},
 ) -> Blueprint:
     """Return the blueprint of a Cluster.
 
@@ -542,8 +547,9 @@ def blueprint_of(
     pods count towards the size, so that the number of brokers survives a deletion of the StatefulSet.
     """
     first = Blueprint(
-        cluster, namespace, settings, cluster.replicas, traffic_policies=_traffic_policies(observed)
+        cluster, namespace, settings, cluster.replicas, writes_back=recovery_of(state).is_frozen
     )
+    first = replace(first, traffic_policies=_traffic_policies(observed))
     existing = observed.get(("StatefulSet", first.set_name))
     brokers = {
         int(pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"]): pod
@@ -554,7 +560,7 @@ def blueprint_of(
     set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
     size = max(set_replicas, present)
     # A Cluster that is created suspended starts no broker before the controller has recorded the suspension.
-    replicas = 0 if cluster.suspended and not size else broker_count(state, cluster.replicas, size)
+    replicas = 0 if cluster.suspended and not size else broker_count(state, cluster.replicas, size, leases)
     kept = present if replicas else max(present, member_count(state, cluster.replicas, size))
     origin = Origin(
         cluster.meta.generation,
@@ -584,17 +590,15 @@ def blueprint_of(
         elif changed or before.operator != origin.operator:
             before = replace(before, settings=origin.settings, operator=origin.operator, cause=_BY_OPERATOR)
         origin = replace(before, spec=origin.spec)
-    return Blueprint(
-        cluster,
-        namespace,
-        replace(settings, rack_keys=(*settings.rack_keys, *_rack_keys_in_use(template))),
-        replicas,
-        _template_size(spec),
+    return replace(
+        first,
+        settings=replace(settings, rack_keys=(*settings.rack_keys, *_rack_keys_in_use(template))),
+        replicas=replicas,
+        template_size=_template_size(spec),
         running_image=image,
         retained=retained,
         origin=str(replace(origin, image=image)),
         pods=kept,
-        traffic_policies=first.traffic_policies,
     )
 
 

@@ -8,7 +8,7 @@ the ConfigMap, the Secret and the ServiceAccount.
 - **Services and TLSRoutes**: see `services`.
 - **Role**: a broker reads the cluster state in its namespace. It writes ISR changes, its Lease, and Topics on behalf of
   Kafka admin clients. Writes are restricted by resource name where RBAC allows it. With password authentication, a
-  broker also reads and patches the credentials Secret.
+  broker also reads and patches the credentials Secret. During a recovery it also writes lost objects back.
 - **StatefulSet**: one pod and one volume per broker. `podManagementPolicy` is Parallel, because brokers that wait for
   each other's readiness would deadlock after a full stop. `updateStrategy` is OnDelete, because only the operator can
   tell whether a broker is safe to restart (`kopf_app.rolling`). Volume claims outlive the StatefulSet, and a broker
@@ -315,7 +315,9 @@ def role(blueprint: Blueprint) -> Object:
         _rule("coordination.k8s.io", ["leases"], [*_READ, "create"]),
         _rule("coordination.k8s.io", ["leases"], ["patch"], leases),
     ]
-    if blueprint.cluster.kafka_admin == "All":
+    if blueprint.writes_back:
+        rules.append(_rule(GROUP, ["partitionsets"], ["create"]))
+    if blueprint.writes_back or blueprint.cluster.kafka_admin == "All":
         rules.append(_rule(GROUP, ["accessrules"], ["create", "patch"]))
     verbs = ["get", "list"]
     if blueprint.cluster.kafka_admin != "None":

@@ -204,3 +204,17 @@ def test_a_removed_pod_on_a_dead_node_is_reported_with_the_remedy():
     assert not first(0).effect.is_stalled
     assert first(60_000).effect is Effect.NEEDS_ACTION
     assert "kubectl taint node n1 " in first(60_000).message
+
+
+def test_a_pod_that_a_restore_of_etcd_brings_back_is_replaced_again():
+    async def scenario():
+        async with bench() as b:
+            await start_all(b)
+            snapshot = copy.deepcopy(b.api.objects[f"{PODS}/demo-broker-0"])
+            await set_revision(b, "two")
+            await evicted(b, 0)
+            await asyncio.sleep(2)
+            await put(b, snapshot)
+            await evicted(b, 0)
+
+    virtual_run.run(scenario())

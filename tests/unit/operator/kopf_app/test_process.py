@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, cast
 
@@ -12,8 +13,18 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.formats import FORMAT_7
 from strandline_cluster.kubernetes_api import Denied, KubernetesApi
-from strandline_cluster.model import API_VERSION, TOPIC, USER, Object, new_object
+from strandline_cluster.model import (
+    API_VERSION,
+    LEASE,
+    TOPIC,
+    USER,
+    BrokerLease,
+    FrozenView,
+    Object,
+    new_object,
+)
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.user_credentials import SALT_SECRET
 from strandline_operator.controller.actions import Notice
@@ -354,3 +365,32 @@ def test_a_cancelled_daemon_leaves_nothing_running() -> None:
         assert ended.is_set()
 
     virtual_run.run(asyncio.wait_for(scenario(), 10))
+
+
+@pytest.mark.parametrize(
+    ("frozen", "reason"), [(None, "Erased"), (FrozenView(0, "an old Lease"), "Retained")]
+)
+def test_volumes_are_deleted_only_after_the_brokers_renew_without_objection(frozen, reason) -> None:
+    async def scenario() -> None:
+        api, store = FakeApi(), SqliteStore(":memory:")
+        cluster, poster = await cluster_with_parts(api, "Delete"), EventPoster(client_of(api), lambda: NOW)
+        before, lease = remaining(api), BrokerLease(0, "a", 1, {}, cluster="demo", format_version=FORMAT_7)
+        uid = (await store.create(LEASE, lease.to_object()))["metadata"]["uid"]
+        deleting = asyncio.create_task(delete_cluster(client_of(api), store, cluster, poster))
+        await asyncio.sleep(3)
+        assert remaining(api) == before
+        renewal = [
+            {"op": "add", "path": "/spec/renewTime", "value": "2026-01-02T03:04:05.000000Z"},
+            {
+                "op": "add",
+                "path": "/metadata/annotations",
+                "value": replace(lease, frozen=frozen).annotations_object(),
+            },
+        ]
+        await store.patch_if(LEASE, lease.name, uid=uid, tests=[], operations=renewal)
+        await asyncio.wait_for(deleting, 2)
+        assert poster._queue.get_nowait().notice.reason == reason
+        assert remaining(api) == (before if frozen else set())
+        await store.close()
+
+    virtual_run.run(scenario())

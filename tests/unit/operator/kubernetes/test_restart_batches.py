@@ -156,7 +156,9 @@ class Pods:
 def test_the_disruption_budget_admits_a_whole_batch_or_none_of_it():
     async def scenario():
         fleet, client, turns = Fleet(24), Pods(), Turns(1)
-        view = SimpleNamespace(partition_sets=list, leases=fleet.live, state=None)
+        view = SimpleNamespace(
+            partition_sets=list, leases=dict.fromkeys(fleet.live, SimpleNamespace(frozen=None)), state=None
+        )
         controller = SimpleNamespace(view=view, live=lambda: fleet.live)
         update = RollingUpdate(client, controller, "shop", "demo", lambda notice: None, turns)
 
