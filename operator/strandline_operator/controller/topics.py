@@ -156,7 +156,7 @@ def prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | Non
             message = f"topic {topic.topic_name} keeps the settings that the Topic omits; they were added to its spec"
             return replace(
                 patch,
-                tests=(*patch.tests, ("/metadata/resourceVersion", topic.resource_version)),
+                tests=(("/metadata/resourceVersion", topic.resource_version),),
                 operations=(*patch.operations, *operations),
                 notices=(Notice(TOPIC, topic.name, "Adopted", message),),
             )
@@ -529,7 +529,7 @@ def add_finalizer(topic: Topic) -> Patch:
         TOPIC,
         topic.name,
         topic.uid,
-        (("/metadata/finalizers", current or None), ("/metadata/deletionTimestamp", None)),
+        (("/metadata/resourceVersion", topic.resource_version),),
         ({"op": "add", "path": "/metadata/finalizers", "value": [*current, TOPIC_FINALIZER]},),
     )
 
