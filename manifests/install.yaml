@@ -3124,6 +3124,16 @@ spec:
                             x-kubernetes-list-type: atomic
                             items:
                               type: string
+                          differences:
+                            description: How offsets, settings, groups and ACLs differ from the source, or did at the promotion.
+                            type: array
+                            x-kubernetes-list-type: atomic
+                            items:
+                              type: string
+                          omittedDifferences:
+                            description: Number of further differences at the promotion. The copier's log has all of them.
+                            type: integer
+                            format: int64
                           omittedPartitions:
                             description: Number of partitions that are not listed.
                             type: integer

@@ -24,6 +24,8 @@ FULL_STATUS = MirrorStatus(
             (_PROBLEM,),
             forced=True,
             given_up=("two records",),
+            differences=("a setting",),
+            omitted_differences=1,
         ),
     ),
     (_PROBLEM,),

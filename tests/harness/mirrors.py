@@ -22,6 +22,7 @@ from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, Side, problem_of
+from strandline_cli.mirror.plan import Plan, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import MirrorStatus
 
@@ -97,6 +98,9 @@ class Site:
     async def settings(self, name):
         found = (await self.retry(lambda client: calls.describe_settings(client, [name])))[name]
         return {key: setting.value for key, setting in found.items()}
+
+    async def alter(self, name, settings):
+        await self.retry(lambda client: calls.alter_settings(client, name, settings))
 
     async def produce(self, name, *values, partition=0, key=None):
         """Write one batch, and return the error code."""
@@ -208,6 +212,10 @@ class Pair:
     async def inspect(self, spec=SPEC) -> MirrorStatus:
         with contextlib.closing(self.new_copier(spec)) as copier:
             return await copier.inspect()
+
+    async def plan(self, spec=SPEC) -> Plan:
+        with contextlib.closing(self.new_copier(spec)) as copier:
+            return await make_plan(copier)
 
     async def until(self, condition: Callable[[MirrorStatus], object]) -> MirrorStatus:
         """Return the first status that satisfies the condition."""

@@ -165,13 +165,15 @@ mirror.add_command(serve)
 @output_option
 @_mirror_options
 def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
-    """Show what a mirror would copy and skip, and which permissions it lacks. This changes nothing."""
+    """Show what a mirror would copy and skip, which permissions it lacks and where it would stall. This changes nothing."""
     found = arguments.call(make_plan)
     if topic_manifests:
         reference = arguments.manifest()["spec"].get("clusterRef")
         click.echo("\n---\n".join(to_yaml(_topic_manifest(topic, reference)) for topic in found.topics))
     elif not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
         _print_plan(found, wide=output == WIDE)
+    for warning in found.warnings:
+        warn(warning)
     if found.problems:
         lines = [
             f"  {problem.reason}: {printable(problem.message)}" for problem in dict.fromkeys(found.problems)
@@ -276,7 +278,7 @@ async def _supervise(copier: Copier, arguments: _Arguments) -> None:
 @_resource_options
 @_mirror_options
 def status(output: str, arguments: _Arguments | MirrorResource) -> None:
-    """Show the lag, the problems, and what blocks a promotion. -o wide lists every partition."""
+    """Show the lag, the problems, the differences, and what blocks a promotion. -o wide lists every partition."""
     if isinstance(arguments, MirrorResource):
         arguments.show(output)
         return
@@ -388,7 +390,7 @@ async def _preview(copier: Copier, names: Sequence[str]) -> list[str]:
         text
         for topic in found.topics
         if topic.name in selected
-        for text in rules.losses(topic.name, topic.partitions)
+        for text in (*rules.losses(topic.name, topic.partitions), *topic.differences)
     ]
 
 
@@ -432,12 +434,12 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
                 and len(topics) == len(names)
                 and all(topic.state is TopicState.PROMOTED for topic in topics)
             ):
-                task.cancel()
-                for group in found.groups_ahead:
-                    warn(
-                        f"group {group} is ahead of the source; if it was rewound there, reset its offsets here"
-                    )
-                return topics
+                with contextlib.suppress(RequestError):  # the next round retries
+                    topics = [topic for topic in (await copier.outcome()).topics if topic.name in names]
+                    task.cancel()
+                    for text in (text for topic in topics for text in topic.differences):
+                        warn(text)
+                    return topics
             # A promotion does not wait for this problem, and ends it.
             for topic in topics:
                 for problem in topic.problems:

@@ -39,7 +39,7 @@ _PROGRESS_INTERVAL_S: Final = 5.0
     help="Copy a group's offsets to the group NEW, at most up to the end of the copy. Repeatable.",
 )
 @click.option(
-    "--allow-incomplete", is_flag=True, help="Copy even if compaction has removed older values of keys."
+    "--allow-incomplete", is_flag=True, help="Copy even if compaction has removed older values or tombstones."
 )
 @cluster_options
 def copy(
@@ -116,7 +116,7 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
         copier.close()
     (topic,) = status.topics
     print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))
-    for sentence in topic.given_up:
+    for sentence in (*topic.given_up, *topic.differences):
         warn(sentence)
     if status.groups < len(request.groups):
         warn(f"only {status.groups} of the groups had offsets in {request.source}; see: strandline groups")

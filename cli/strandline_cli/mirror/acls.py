@@ -6,13 +6,13 @@ An Allow rule has no copy while a User of the target declares that access, becau
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Topic, logger
 from strandline_cli.mirror.status import Problem, Reason
@@ -60,12 +60,55 @@ async def describe_acls(cluster: Cluster, principal: str | None = None) -> set[A
                 normal_host(entry.host),
             )
             for resource in response.resources
+            # Other products have resource types of their own, which no mirror selects.
+            if resource.resource_type in list(ResourceType)
             for entry in resource.acls
         }
     except ValueError as error:
         raise RequestError(
             cluster.side, f"an ACL is unreadable: {error}", ErrorCode.INVALID_REQUEST
         ) from None
+
+
+class BothAcls(NamedTuple):
+    """The ACLs of both clusters. The copier, `plan` and the comparison all start from this."""
+
+    theirs: set[AclRule] | None
+    """All rules of the source, or None if it has no authorization."""
+    ours: set[AclRule] | None
+    """The same for the target."""
+    selected: set[AclRule]
+    """The source's rules, narrowed to the selection."""
+    wanted: set[AclRule]
+    """The rules that the target needs for `selected`."""
+    missing: set[AclRule]
+    """Wanted rules that the target lacks, and whose access no User declares."""
+    surplus: set[AclRule]
+    """The target's other rules within the selection, except those of Users and of the copier's user."""
+
+
+async def read_acls(mirror: Mirror) -> BothAcls:
+    """Read the ACLs of both clusters. Raises RequestError."""
+    theirs, ours = await describe_acls(mirror.source), await describe_acls(mirror.target)
+    selected = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, mirror.spec)}
+    wanted = rules.wanted_rules(selected)
+    if ours is None or theirs is None:
+        return BothAcls(theirs, ours, selected, wanted, set(), set())
+    missing = wanted - ours
+    surplus = rules.surplus_rules(ours, wanted, mirror.spec, mirror.target.connections.user)
+    if (missing or surplus) and (declared := await describe_acls(mirror.target, ACLS_OF_USERS)):
+        missing -= rules.covered_rules(missing, declared)
+        surplus &= await describe_acls(mirror.target, ACLS_OF_CLIENTS) or set()
+    return BothAcls(theirs, ours, selected, wanted, missing, surplus)
+
+
+def check_rules(wanted: Collection[AclRule]) -> Problem | None:
+    """Return a problem if the target rejects a rule that must not be omitted."""
+    rule = min(filter(rules.rejection_of, wanted), default=None)
+    if rule is None:
+        return None
+    message = f"ACLs: the target cannot store {rule}, because its {rules.rejection_of(rule)}; replace it in the source"
+    return Problem(Reason.TARGET_REJECTED, message)
 
 
 class Acls:
@@ -105,19 +148,15 @@ class Acls:
             await self._delete(copies, "a User declares")
 
     async def _copy(self, topics: list[Topic], *, write: bool) -> Problem | None:
-        mirror, spec = self._mirror, self._mirror.spec
-        theirs = await describe_acls(mirror.source)
+        mirror = self._mirror
+        acls = await read_acls(mirror)
         if problem := self._check_clusters(topics):
             return problem
-        wanted = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, spec)}
-        ours = await describe_acls(mirror.target)
-        if ours is None and theirs:
+        if acls.ours is None and acls.theirs:
             return AUTHORIZATION_DISABLED
-        if ours is None or theirs is None:
+        if acls.ours is None or acls.theirs is None:
             self.count = 0
             return None
-        declared = await describe_acls(mirror.target, ACLS_OF_USERS) if wanted - ours else None
-        ours |= rules.covered_rules(wanted - ours, declared or ())
         # A user may fence the source as soon as a promotion is requested, so the requests are read after the rules.
         await self._read_requests()
         if any(
@@ -130,19 +169,30 @@ class Acls:
             for topic in mirror.topics.values()
             if topic.promoted or mirror.request(topic)
         ]
-        self._of_users &= ours
-        surplus = rules.surplus_rules(ours, wanted, spec, mirror.target.connections.user) - self._of_users
-        missing, surplus = rules.acl_changes(wanted - ours, surplus, promoted)
-        if write:
-            # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
+        self._of_users &= acls.ours
+        missing, surplus = rules.acl_changes(acls.missing, acls.surplus - self._of_users, promoted)
+        problem = await self._apply(acls.ours, missing, surplus) if write else check_rules(missing)
+        lacking = acls.missing - missing if write and not problem else acls.missing
+        self.count = len((acls.wanted & acls.selected) - lacking)
+        return problem or self._check_frozen(acls.missing - missing)
+
+    async def _apply(
+        self, ours: set[AclRule], missing: set[AclRule], surplus: set[AclRule]
+    ) -> Problem | None:
+        """Change the target's rules. A rule that cannot be created holds back no revocation. Raises RequestError."""
+        why = "the source does not have"
+        # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
+        try:
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
             await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
-            for permission in (Permission.ALLOW, Permission.DENY):
-                deleted = [rule for rule in surplus if rule.permission is permission]
-                self._of_users |= await self._delete(deleted, "the source does not have")
-            ours |= missing
-        self.count = len(wanted & ours)
-        return self._check_frozen(wanted - ours - missing)
+        except RequestError as error:
+            self._of_users |= await self._delete(rules.safe_revocations(ours, missing, surplus), why)
+            return check_rules(missing) or problem_of(error, "ACLs")
+        for permission in (Permission.ALLOW, Permission.DENY):
+            self._of_users |= await self._delete(
+                [rule for rule in surplus if rule.permission is permission], why
+            )
+        return None
 
     def _check_clusters(self, topics: list[Topic]) -> Problem | None:
         """Return a problem unless the source is the cluster that the topics follow. Raises RequestError."""

@@ -22,12 +22,14 @@ ADMIN_TIMEOUT_MS: Final = 20_000
 ADMIN_TIMEOUT_S: Final = 30.0
 _FETCH_TIMEOUT_S: Final = 30.0
 _TOPICS_PER_REQUEST: Final = 200
-_OFFSETS_PER_COMMIT: Final = 500
-"""One commit becomes one batch, and a checkpoint has up to 1 KB."""
+_OFFSETS_PER_COMMIT: Final = 200
+"""One commit becomes one batch, and a checkpoint has up to 4 KB."""
 _CONCURRENT_REQUESTS: Final = 8
 _TOPIC_RESOURCE: Final = 2
 _SET_ON_TOPIC: Final = 1
 _SET: Final = 0
+_DELETE: Final = 1
+_LAST_FETCH_BY_NAME: Final = 12
 
 
 class Committed(NamedTuple):
@@ -107,6 +109,19 @@ async def list_offset(cluster: Cluster, key: Key, which: int, *, committed: bool
     return found
 
 
+async def list_ranges(cluster: Cluster, keys: Collection[Key]) -> dict[Key, range | RequestError]:
+    """Return each partition's readable offsets, or its error. This function does not raise."""
+    starts, ends = await list_offsets(cluster, keys, EARLIEST), await list_offsets(cluster, keys, LATEST)
+    ranges: dict[Key, range | RequestError] = {}
+    for key in keys:
+        start, end = starts[key], ends[key]
+        if isinstance(start, RequestError):
+            ranges[key] = start
+        else:
+            ranges[key] = end if isinstance(end, RequestError) else range(start, end)
+    return ranges
+
+
 class Position(NamedTuple):
     """Where to fetch. The leader rejects the fetch unless it has this topic id and epoch."""
 
@@ -140,11 +155,17 @@ async def fetch(
         "session_epoch": -1,
         "topics": list(topics.values()),
     }
-    response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S)
+    # Kafka offers the versions with topic ids even if its topics have none.
+    max_version = None if all(map(any, names)) else _LAST_FETCH_BY_NAME
+    response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S, max_version=max_version)
     check(cluster.side, response)
     found = {}
     for topic in response.responses:
         name = getattr(topic, "topic", None) or names.get(topic.topic_id and topic.topic_id.bytes, "")
+        if name not in topics:
+            raise RequestError(
+                cluster.side, "the leader responds for another topic", ErrorCode.UNKNOWN_TOPIC_ID
+            )
         found.update({(name, row.partition_index): row for row in topic.partitions})
     return found
 
@@ -188,9 +209,12 @@ async def is_promoted(cluster: Cluster, key: Key) -> bool:
     return any(config.value == "true" for result in response.results for config in result.configs)
 
 
-async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str]) -> None:
-    """Set some settings of a topic."""
-    configs = [{"name": key, "config_operation": _SET, "value": value} for key, value in settings.items()]
+async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str | None]) -> None:
+    """Set some settings of a topic. None removes a setting."""
+    configs = [
+        {"name": key, "config_operation": _DELETE if value is None else _SET, "value": value}
+        for key, value in settings.items()
+    ]
     body = {"resources": [{"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": configs}]}
     for result in (
         await cluster.send(ApiKey.INCREMENTAL_ALTER_CONFIGS, body, None, ADMIN_TIMEOUT_S)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from strandline_cli.mirror.spec import Selector
@@ -41,6 +43,8 @@ class Checkpoint(NamedTuple):
     """The source's own settings explain why the target has no records below this offset."""
     missing_below: int | None = None
     """Set while the source retains records below this offset that the target has deleted."""
+    tombstone_gap: int | None = None
+    """A topic copy with `allow_incomplete` may lack tombstones from this offset on."""
     problem: Problem | None = None
     """Why the partition is stalled."""
     request: Selector | None = None
@@ -50,11 +54,25 @@ class Checkpoint(NamedTuple):
     forced: bool = False
     groups_copied: bool = False
     open_transaction: int | None = None
+    differences: tuple[str, ...] | None = None
+    """Only for partition 0: the topic's differences at the promotion, as far as they fit."""
+    omitted_differences: int | None = None
+
+    def with_differences(self, differences: Sequence[str], max_characters: int) -> Checkpoint:
+        """Return the checkpoint with the first differences that fit, and with the number of the others."""
+        sizes = accumulate(len(json.dumps(text)) + 1 for text in differences)
+        count = sum(size <= max_characters for size in sizes)
+        return self._replace(
+            differences=tuple(differences[:count]) or None,
+            omitted_differences=len(differences) - count or None,
+        )
 
 
 _FLAGS: Final = ("final", "forced", "groups_copied")
 _NUMBERS: Final = tuple(
-    name for name in Checkpoint._fields if name not in (*_FLAGS, "offset", "problem", "request")
+    name
+    for name in Checkpoint._fields
+    if name not in (*_FLAGS, "offset", "problem", "request", "differences")
 )
 
 
@@ -81,6 +99,8 @@ def decode(offset: int, metadata: str, topic_id: str) -> Checkpoint | None:
         fields |= {name: stored.get(name) is True for name in _FLAGS}
         if "problem" in stored and stored["problem"][0] in list(Reason):
             fields["problem"] = Problem(Reason(stored["problem"][0]), str(stored["problem"][1]))
+        if "differences" in stored:
+            fields["differences"] = tuple(map(str, stored["differences"]))
         if "request" in stored:
             text, is_prefix, force = stored["request"]
             fields["request"] = Selector(str(text), is_prefix is True, force is True)

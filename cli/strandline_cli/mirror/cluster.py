@@ -26,16 +26,16 @@ CLIENT_ID: Final = "strandline-mirror"
 _MAX_COORDINATORS: Final = 50_000
 _METADATA_ATTEMPTS: Final = 3
 _NO_ID: Final = bytes(16)
-# The source gets only these requests, so the copier cannot change it. Kafka 2.8 supports all but the share group request.
+# The source gets only these requests, so the copier cannot change it. Kafka 2.3 supports all that a source needs.
 _READS: Final = {
-    ApiKey.METADATA: range(9, 13),
+    ApiKey.METADATA: range(8, 13),
     ApiKey.FETCH: range(11, 14),
     ApiKey.LIST_OFFSETS: range(4, 7),
     ApiKey.OFFSET_FOR_LEADER_EPOCH: range(3, 5),
     ApiKey.FIND_COORDINATOR: range(1, 4),
     ApiKey.LIST_GROUPS: range(1, 6),
     ApiKey.DESCRIBE_GROUPS: range(3, 6),
-    ApiKey.OFFSET_FETCH: range(7, 8),
+    ApiKey.OFFSET_FETCH: range(5, 8),
     ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
     ApiKey.DESCRIBE_CONFIGS: range(1, 5),
     ApiKey.DESCRIBE_ACLS: range(1, 4),
@@ -73,6 +73,12 @@ class TopicInfo(NamedTuple):
     def id_text(self) -> str:
         """The id as Kafka's tools print it."""
         return base64.urlsafe_b64encode(self.id).decode().rstrip("=")
+
+
+def _topic_info(topic: Any) -> TopicInfo:
+    leaders = {row.partition_index: Leader(row.leader_id, row.leader_epoch) for row in topic.partitions}
+    topic_id = getattr(topic, "topic_id", None)  # since Metadata version 10
+    return TopicInfo(topic_id.bytes if topic_id else _NO_ID, leaders)
 
 
 class Cluster(Router):
@@ -118,11 +124,14 @@ class Cluster(Router):
             if topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
                 self.denied[topic.name] = error_of(self.side, topic)
             elif topic.partitions:
-                leaders = {
-                    row.partition_index: Leader(row.leader_id, row.leader_epoch) for row in topic.partitions
-                }
-                found[topic.name] = TopicInfo(topic.topic_id.bytes if topic.topic_id else _NO_ID, leaders)
+                found[topic.name] = _topic_info(topic)
         self.topics = found
+
+    async def describe(self, names: Collection[str]) -> dict[str, TopicInfo]:
+        """Return the current metadata of those of the topics that exist, without keeping it."""
+        body = {"topics": [{"name": name} for name in names], "allow_auto_topic_creation": False}
+        response = await self.send(ApiKey.METADATA, body)
+        return {topic.name: _topic_info(topic) for topic in response.topics if topic.partitions}
 
     def leader(self, key: Key) -> Leader:
         """Return a partition's leader, as of the last metadata."""

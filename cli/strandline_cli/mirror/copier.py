@@ -18,7 +18,7 @@ from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.network import Network
 from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.protocol.endpoint import Endpoint
-from strandline_cli.mirror import calls, offsets, progress
+from strandline_cli.mirror import calls, comparison, offsets, progress
 from strandline_cli.mirror.acls import Acls
 from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
 from strandline_cli.mirror.errors import RequestError, Side, problem_of
@@ -28,7 +28,7 @@ from strandline_cli.mirror.records import Records
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.spec import MirrorSpec
 from strandline_cli.mirror.state import Mirror
-from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
+from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, TopicStatus, format_time
 from strandline_cli.mirror.topics import Topics
 
 Step = Callable[[], Awaitable[Problem | None]]
@@ -40,6 +40,7 @@ _OFFSETS_S: Final = 2.0
 _GROUPS_S: Final = 5.0
 _ACLS_S: Final = 5.0
 _RETENTION_S: Final = 10.0
+_COMPARISON_S: Final = 30.0
 _NOT_RUNNING_MS: Final = 120_000
 _SUBJECTS: Final = {"acls": "ACLs", "log start": "deleting records", "promotions": "group cut-over.state"}
 
@@ -70,7 +71,7 @@ class Copier:
         self.topics = Topics(self.mirror)
         self.groups = Groups(self.mirror)
         self.promotions = Promotions(self.mirror, self.topics, self.groups)
-        self._acls = Acls(self.mirror, self.promotions.read_requests)
+        self.acls = Acls(self.mirror, self.promotions.read_requests)
 
     @property
     def ready(self) -> bool:
@@ -111,7 +112,7 @@ class Copier:
             ("retention", self._compare_log_starts, _RETENTION_S),
             ("checkpoints", lambda: offsets.save_checkpoints(mirror), _OFFSETS_S),
             ("groups", lambda: self.groups.copy(mirror.following()), _GROUPS_S),
-            ("acls", self._acls.copy, _ACLS_S),
+            ("acls", self.acls.copy, _ACLS_S),
         ]
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -121,6 +122,8 @@ class Copier:
                 while "target" not in mirror.attempted or mirror.problem("target"):  # noqa: ASYNC110
                     await asyncio.sleep(_MIN_SURVEY_GAP_S / 5)
                 tasks.create_task(records.run())
+                if mirror.spec.copy is None:
+                    tasks.create_task(self._compare_regularly())
                 for step in steps:
                     tasks.create_task(self._repeat(*step))
         finally:
@@ -137,8 +140,9 @@ class Copier:
             await calls.for_each(partitions, lambda partition: resume(mirror, partition))
             if mirror.problem("source") is None:
                 await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
-                await self._attempt("acls", lambda: self._acls.copy(write=False))
+                await self._attempt("acls", lambda: self.acls.copy(write=False))
                 await self._compare_log_starts()
+                await self._compare()
                 await self._watch_source()
             for partition in partitions:
                 # One reading cannot show that the source is idle, so the running copier's observation counts.
@@ -150,6 +154,26 @@ class Copier:
                 problems.append(Problem(Reason.COPIER_NOT_RUNNING, message))
         status = self._status(math.inf)
         return replace(status, problems=(*status.problems, *problems))
+
+    async def outcome(self) -> MirrorStatus:
+        """Return the status immediately after a promotion, with all differences. Raises RequestError."""
+        # Another copier may have stored the final checkpoints since this one has read them.
+        await self.promotions.read_requests()
+        status = self.status()
+        shortened = {topic.name for topic in status.topics if topic.omitted_differences}
+        topics = [topic for topic in self.mirror.handled() if topic.name in shortened]
+        compared = await comparison.compare(
+            self.mirror, self.groups, topics, final=True, timeout_s=_COMPARISON_S
+        )
+        current = {topic.name: texts for topic, texts in compared.differences.items()}
+
+        def completed(topic: TopicStatus) -> TopicStatus:
+            if topic.name not in current:
+                return topic
+            differences = tuple(sorted({*topic.differences, *current[topic.name]}))
+            return replace(topic, differences=differences, omitted_differences=0)
+
+        return replace(status, topics=tuple(map(completed, status.topics)))
 
     async def discover(self) -> None:
         """Find the topics of both clusters, and load their checkpoints."""
@@ -184,7 +208,7 @@ class Copier:
             tuple(problems),
             len(self.groups.copied),
             tuple(sorted(self.groups.ahead)),
-            self._acls.count,
+            self.acls.count,
             mirror.copied_bytes,
         )
 
@@ -219,6 +243,16 @@ class Copier:
     async def _maintain_topics(self) -> None:
         await self.topics.load()
         await self.topics.maintain()
+
+    async def _compare_regularly(self) -> None:
+        while True:
+            await asyncio.sleep(_COMPARISON_S)
+            await self._compare()
+
+    async def _compare(self) -> None:
+        compared = await comparison.compare(self.mirror, self.groups, self.mirror.following(), final=False)
+        for topic, differences in compared.differences.items():
+            topic.differences = differences
 
     async def _compare_log_starts(self) -> None:
         # The other steps report an unavailable cluster, and a promotion compares again.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
@@ -23,6 +23,13 @@ _RECOMMIT_S: Final = 3600.0
 _HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.NON_EMPTY_GROUP)
 _NOT_IN_SOURCE: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.UNSUPPORTED_VERSION)
 """How a source can reject the request for a group that only the target has."""
+
+
+class BothOffsets(NamedTuple):
+    """A group's offsets in both clusters, by the partition's key in each."""
+
+    theirs: Mapping[Key, Committed]
+    ours: Mapping[Key, Committed]
 
 
 class Groups:
@@ -81,6 +88,44 @@ class Groups:
             await calls.for_each(sorted(groups), copy_group)
             return min(problems, default=None)
 
+    async def read_both(
+        self, partitions: Mapping[Key, Partition]
+    ) -> tuple[dict[str, BothOffsets], list[Problem]]:
+        """Return the offsets of the selected groups that either cluster has, and the failures."""
+        mirror = self._mirror
+        in_source, problems = await self.list_groups()
+        in_target, target_problems = await _list_groups(mirror.target, mirror.spec.groups)
+        groups: dict[str, BothOffsets] = {}
+
+        async def read_group(name: str) -> None:
+            is_share = in_source.get(name, False) or in_target.get(name, False)
+            try:
+                # The target is read first. Otherwise, a copier could move it past the offsets read in the source.
+                read = _share_offsets if in_target.get(name, is_share) else calls.fetch_offsets
+                ours = await read(mirror.target, self._target_name(name))
+                theirs = await self._read_source(name, partitions, is_share=in_source.get(name, is_share))
+            except RequestError as error:
+                problems.append(problem_of(error, f"group {name}"))
+            else:
+                groups[name] = BothOffsets(theirs, ours)
+
+        await calls.for_each(sorted(in_source | in_target), read_group)
+        return groups, problems + target_problems
+
+    def _target_name(self, name: str) -> str:
+        copy = self._mirror.spec.copy
+        return copy.groups[name] if copy else name
+
+    async def _read_source(
+        self, name: str, partitions: Mapping[Key, Partition], *, is_share: bool, stable: bool = False
+    ) -> dict[Key, Committed]:
+        source = self._mirror.source
+        if not is_share:
+            return await calls.fetch_offsets(source, name, only=partitions, stable=stable)
+        ends = {key: partition.copied or 0 for key, partition in partitions.items()}
+        offsets = await _share_offsets(source, name, ends)
+        return {key: committed for key, committed in offsets.items() if key in partitions}
+
     async def list_groups(self) -> tuple[dict[str, bool], list[Problem]]:
         """Return whether each selected group of the source is a share group, and the problems of the listing."""
         spec, source = self._mirror.spec, self._mirror.source
@@ -101,15 +146,11 @@ class Groups:
     async def _copy(
         self, name: str, partitions: Mapping[Key, Partition], *, is_share: bool, final: bool, write: bool
     ) -> None:
-        mirror = self._mirror
-        target_name = mirror.spec.copy.groups[name] if mirror.spec.copy else name
-        if is_share:
-            ends = {key: partition.copied or 0 for key, partition in partitions.items()}
-            theirs = await _share_offsets(mirror.source, name, ends)
-        else:
-            theirs = await calls.fetch_offsets(mirror.source, name, only=partitions, stable=final)
-        theirs = {key: committed for key, committed in theirs.items() if key in partitions}
+        mirror, target_name = self._mirror, self._target_name(name)
+        theirs = await self._read_source(name, partitions, is_share=is_share, stable=final)
         if not theirs:
+            self.copied.discard(name)
+            self.ahead.discard(name)
             return
         ours = await (_share_offsets if is_share else calls.fetch_offsets)(mirror.target, target_name)
         now = mirror.clock.monotonic()
@@ -123,6 +164,8 @@ class Groups:
                 continue
             if (offset := min(committed.offset, partition.copied)) > current.offset:
                 moved[partition.key] = committed._replace(offset=offset)
+            elif committed.offset == current.offset and committed != current:
+                unchanged[partition.key] = committed  # only the metadata is new
             elif is_old and offset == current.offset:
                 unchanged[partition.key] = current
         self.copied.add(name)

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, offsets, rules
-from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, describe_acls
+from strandline_cli.mirror import calls, differences, forecast, offsets, rules
+from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, check_rules, read_acls
 from strandline_cli.mirror.cluster import Cluster, Key
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, check, problem_of
@@ -63,6 +63,8 @@ class Plan:
     users: list[str] = field(default_factory=list)
     """Users in the copied ACLs that have no SCRAM password in the target."""
     problems: list[Problem] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    """Stalls that depend on timing, and what the target cannot store."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form."""
@@ -84,6 +86,7 @@ class Plan:
             "skippedAcls": self.skipped_acls,
             "usersWithoutPassword": self.users,
             "problems": [problem.to_json() for problem in self.problems],
+            "warnings": self.warnings,
         }
 
 
@@ -116,7 +119,10 @@ async def make_plan(copier: Copier) -> Plan:
                 None if None in parts else sum(size or 0 for size in parts),
             )
         )
+        plan.warnings += forecast.warnings(topic, sizes)
     await _check_topics(copier, plan)
+    if not any(problem.reason is Reason.ACCESS_DENIED for problem in plan.problems):
+        plan.problems += await forecast.stalls(mirror, topics, sizes)
     with _noting(plan, "log start offsets"):
         await _check_log_starts(copier, plan)
     await _check_groups(copier, plan)
@@ -226,14 +232,18 @@ async def _check_groups(copier: Copier, plan: Plan) -> None:
 
 async def _check_acls(copier: Copier, plan: Plan) -> None:
     mirror = copier.mirror
-    theirs, ours = await describe_acls(mirror.source), await describe_acls(mirror.target)
-    narrowed = [rules.narrow(rule, mirror.spec) for rule in theirs or ()]
-    wanted = {rule for found in narrowed for rule in found}
-    plan.acls, plan.skipped_acls = sorted(wanted), narrowed.count(set())
-    if ours is None or theirs is None:
-        plan.problems += [AUTHORIZATION_DISABLED] if theirs else []
+    acls = await read_acls(mirror)
+    plan.acls, plan.deleted_acls = sorted(acls.wanted & acls.selected), sorted(acls.surplus)
+    plan.skipped_acls = sum(not rules.narrow(rule, mirror.spec) for rule in acls.theirs or ())
+    plan.warnings += [text for _, text in differences.omitted_acls(acls)]
+    if acls.ours is None or acls.theirs is None:
+        plan.problems += [AUTHORIZATION_DISABLED] if acls.theirs else []
         return
-    plan.deleted_acls = sorted(rules.surplus_rules(ours, wanted, mirror.spec, mirror.target.connections.user))
+    problem = check_rules(acls.missing)
+    # The copier's pass also reads the requests for promotions, for which a new cluster has no coordinator yet.
+    with contextlib.suppress(RequestError):
+        problem = await copier.acls.copy(write=False)
+    plan.problems += [problem] if problem else []
     described = await mirror.target.send(
         ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True}
     )
@@ -242,5 +252,5 @@ async def _check_acls(copier: Copier, plan: Plan) -> None:
     )
     response = await mirror.target.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
     known = {f"User:{result.user}" for result in response.results if not result.error_code}
-    allowed = {rule.principal for rule in wanted if rule.permission is Permission.ALLOW}
+    allowed = {rule.principal for rule in acls.wanted if rule.permission is Permission.ALLOW}
     plan.users = sorted(name.removeprefix("User:") for name in allowed - known - {"User:*", "User:ANONYMOUS"})

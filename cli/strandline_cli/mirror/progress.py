@@ -20,6 +20,7 @@ from strandline_cli.mirror.status import (
 _NOT_STALLED: Final = (
     *UNAVAILABLE,
     Reason.DELETED_IN_TARGET,
+    Reason.LAGGING,
     Reason.SETTINGS_DIFFER,
     Reason.GROUPS_NOT_COPIED,
     Reason.PROMOTION_NOT_APPLIED,
@@ -50,7 +51,9 @@ def topic_status(mirror: Mirror, topic: Topic, now: float) -> TopicStatus:
     waiting = blockers(mirror, topic)
     if (failure := topic.step_problems.get("promote")) and failure.problem:
         waiting.append(failure.problem)
-    return TopicStatus(topic.name, state, partitions, tuple(problems), tuple(waiting))
+    return TopicStatus(
+        topic.name, state, partitions, tuple(problems), tuple(waiting), differences=tuple(topic.differences)
+    )
 
 
 def is_paused(mirror: Mirror) -> bool:
@@ -132,8 +135,19 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
     problems = []
     if mirror.spec.copy is None:
         problems = [problem for problem in (topic.mismatch.problem, _still_written(topic, finals)) if problem]
+    outcome = next(iter(finals.values()), Checkpoint())
+    differences = outcome.differences or ()
+    if partitions and not outcome.final:
+        differences = (f"{topic.name}: not compared, because no copier has made the promotion",)
     return TopicStatus(
-        topic.name, TopicState.PROMOTED, partitions, tuple(problems), (), forced, tuple(given_up)
+        topic.name,
+        TopicState.PROMOTED,
+        partitions,
+        tuple(problems),
+        forced=forced,
+        given_up=tuple(given_up),
+        differences=differences,
+        omitted_differences=outcome.omitted_differences or 0,
     )
 
 

@@ -1,6 +1,6 @@
 """Promotes topics. All topics of one request wait for each other, because a transaction or an application may span them.
 
-The last steps are: stop appending, copy the group offsets, read both ends again, store the final checkpoints, commit the
+The last steps are: stop appending, copy the group offsets, compare both sides, store the final checkpoints, commit the
 offsets of `cut-over`, and set `mirror.promoted`. Only the last step has an effect on clients, so a copier that is killed
 earlier starts again.
 """
@@ -16,7 +16,7 @@ from typing import Any, Final
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, QUERY, AppendMirroredRequest
-from strandline_cli.mirror import calls, offsets, progress
+from strandline_cli.mirror import calls, comparison, offsets, progress
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import by_topic
 from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
@@ -25,12 +25,19 @@ from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cli.mirror.topics import Topics
+from strandline_cli.text import printable
 from strandline_cluster.mirroring import CUT_OVER_GROUP, MIRROR_PROMOTED, PROMOTIONS_GROUP
 
 _RETRY_S: Final = 1.0
 _RETRY_REJECTED_S: Final = 10.0
 _FORCED_SOURCE_TIMEOUT_S: Final = 5.0
 """How long a forced promotion tries to get newer offsets from the source."""
+_OPTIONAL_COMPARISON_S: Final = 10.0
+"""The time for the comparison of a forced promotion or a topic copy, neither of which needs the source."""
+_DIFFERENCES_CHARACTERS: Final = 2800
+"""The room for differences in a checkpoint, given the default `offset.metadata.max.bytes` of 4,096."""
+_COPY_SETTINGS_S: Final = 2.0
+"""How long a promotion lets the copier apply a new setting of the source. Afterwards it only names a difference."""
 _RECOMMIT_MS: Final = 3_600_000
 _POLL_S: Final = 0.02
 
@@ -146,15 +153,34 @@ class Promotions:
                 async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
                     has_source = all(topic.source for topic in topics)
                     groups_copied = await self._groups.copy(topics) is None and has_source
-            # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
-            await self._read_target(partitions)
-        elif problem := await self._finish_guarded(request, topics):
+        elif problem := await self._copy_remainder(topics):
             return problem
-        await self._store(partitions, forced=request.force, groups_copied=groups_copied or not request.force)
+        needs_source = not request.force and mirror.spec.copy is None
+        compared = await comparison.compare(
+            mirror,
+            self._groups,
+            topics,
+            final=True,
+            timeout_s=None if needs_source else _OPTIONAL_COMPARISON_S,
+        )
+        if needs_source and (
+            problem := min(compared.blockers, default=None) or await self._check_idle(request, topics)
+        ):
+            return problem
+        # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
+        if not await self._read_target(partitions) and not request.force:
+            return Problem(Reason.LAGGING, "the target has changed during the promotion")
+        await self._store(
+            partitions, compared, forced=request.force, groups_copied=groups_copied or not request.force
+        )
         if request.force:
             await self._read_target(partitions)
             if any(entry.record is None or entry.record.offset != entry.copied for entry in partitions):
                 return Problem(Reason.LAGGING, "the target has changed during the promotion")
+        return await self._set_promoted(request, compared)
+
+    async def _set_promoted(self, request: Selector, compared: comparison.Result) -> Problem | None:
+        mirror = self._mirror
         problems: list[Problem] = []
 
         async def set_promoted(topic: Topic) -> None:
@@ -172,8 +198,10 @@ class Promotions:
                 return
             topic.promoted = True
             logger.info("%s: promoted%s", topic.name, " with force" if request.force else "")
+            for text in compared.differences[topic]:
+                logger.info("difference at the promotion: %s", printable(text))
 
-        await calls.for_each(topics, set_promoted)
+        await calls.for_each(compared.differences, set_promoted)
         return min(problems, default=None)
 
     async def _read_target(self, partitions: list[Partition]) -> bool:
@@ -200,9 +228,9 @@ class Promotions:
                     partition.observe_target(result.log_end, result.last_stable_offset, result.log_start)
         return is_unchanged
 
-    async def _finish_guarded(self, request: Selector, topics: list[Topic]) -> Problem | None:
-        """Copy what remains, and return a problem unless the source is still idle. Raises RequestError."""
-        mirror = self._mirror
+    async def _copy_remainder(self, topics: list[Topic]) -> Problem | None:
+        """Copy the last group offsets and deletions, and look for new settings. Raises RequestError."""
+        mirror, started_at = self._mirror, self._mirror.clock.monotonic()
         if problem := await self._groups.copy(topics, final=True):
             return problem
         await offsets.follow_log_start(mirror, topics)
@@ -210,6 +238,13 @@ class Promotions:
             return None
         self._topics.rediscover(Side.SOURCE)
         await self._topics.survey(mirror.source)
+        if any(topic.settings_changed_at > started_at - _COPY_SETTINGS_S for topic in topics):
+            return Problem(Reason.LAGGING, "the source's settings have changed during the promotion")
+        return None
+
+    async def _check_idle(self, request: Selector, topics: list[Topic]) -> Problem | None:
+        """Return a problem unless the source is still idle and completely copied. Raises RequestError."""
+        mirror = self._mirror
         failures = await offsets.compare_log_starts(mirror, topics)
         if failures := failures or await offsets.watch_source(mirror, topics):
             raise failures[0]
@@ -224,7 +259,9 @@ class Promotions:
             return Problem(Reason.LAGGING, "the selected topics have changed during the promotion")
         return next((problem for topic in topics for problem in progress.blockers(mirror, topic)), None)
 
-    async def _store(self, partitions: list[Partition], *, forced: bool, groups_copied: bool) -> None:
+    async def _store(
+        self, partitions: list[Partition], compared: comparison.Result, *, forced: bool, groups_copied: bool
+    ) -> None:
         mirror = self._mirror
         finals = {
             partition: partition.state._replace(
@@ -237,11 +274,29 @@ class Promotions:
             )
             for partition in partitions
         }
+
+        def with_differences(max_characters: int) -> dict[Partition, Checkpoint]:
+            return {
+                partition: final.with_differences(
+                    compared.differences[partition.topic] if partition.index == 0 else (), max_characters
+                )
+                for partition, final in finals.items()
+            }
+
+        try:
+            await self._commit(with_differences(_DIFFERENCES_CHARACTERS))
+        except RequestError as error:
+            if error.code != ErrorCode.OFFSET_METADATA_TOO_LARGE:
+                raise
+            await self._commit(with_differences(0))
+
+    async def _commit(self, finals: Mapping[Partition, Checkpoint]) -> None:
+        mirror = self._mirror
         if mirror.spec.copy is not None:
             # A tenant may use only the groups of its prefix.
             for partition, final in finals.items():
                 partition.state = final
-            await mirror.save(partitions[0].topic)
+            await mirror.save(next(iter(finals)).topic)
             return
         async with self._reading:
             await mirror.store(PROMOTIONS_GROUP, finals)

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, AppendMirroredRequest, MirroredResult
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS
@@ -33,6 +33,8 @@ _BACKLOG_WAIT_MS: Final = 500
 """How long a source may take to load records from its bucket."""
 _ACTIVE_POLL_S: Final = 0.1
 _IDLE_POLL_S: Final = 0.5
+_UNWATCHED_S: Final = 5.0
+"""A topic without an id is verified again after this time without a fetch, because it may have been created again."""
 _TOO_LARGE: Final = {
     ErrorCode.MESSAGE_TOO_LARGE: "max.message.bytes",
     ErrorCode.RECORD_LIST_TOO_LARGE: "segment.bytes",
@@ -85,6 +87,8 @@ class Records:
                     continue
                 source = mirror.source.leader(partition.source_key).broker
                 target = mirror.target.leader(partition.key).broker
+                if topic.source and not any(topic.source.id) and now > partition.continued_at + _UNWATCHED_S:
+                    partition.verified_epoch = None
                 if partition.verified_epoch is None:
                     if self._resumes[source, target] < _RESUMES_PER_BROKER_PAIR:
                         self._resumes[source, target] += 1
@@ -116,7 +120,10 @@ class Records:
         mirror, sent_at = self._mirror, self._mirror.clock.monotonic()
         positions = {
             partition: calls.Position(
-                partition.source_key, source.id, epoch, max(partition.copied or 0, partition.source_start)
+                partition.source_key,
+                source.id,
+                epoch,
+                max(partition.copied or 0, partition.source_start, partition.empty_until),
             )
             for partition in partitions
             if (source := partition.topic.source) is not None
@@ -158,18 +165,18 @@ class Records:
         if row is None or topic.source is None or not self._mirror.may_append(topic):
             partition.due_at = _next_tick(now, _IDLE_POLL_S)
             return None
+        if row.error_code == ErrorCode.CORRUPT_MESSAGE:
+            partition.fail(rules.damaged(partition.name, offset, ErrorCode.CORRUPT_MESSAGE.name), now)
+            return None
         if row.error_code:
             self._fail([partition], error_of(Side.SOURCE, row))
             return None
         partition.observe_source(row.high_watermark, sent_at, clock)
-        partition.source_stable = row.last_stable_offset
+        partition.source_stable, partition.continued_at = row.last_stable_offset, now
         # The log start in a response can be newer than its records, and must not move the next fetch past them.
         partition.deleted_below = min(row.log_start_offset, offset)
         partition.source_start = max(partition.source_start, partition.deleted_below)
-        try:
-            chunk = rules.take_batches(partition.name, row.records or b"", position, partition.state.cut)
-        except DecodeError as error:
-            chunk = Problem(Reason.SOURCE_REJECTED, f"{partition.name}: a batch is unreadable: {error}")
+        chunk = rules.take_batches(partition.name, row.records or b"", position, partition.state.cut)
         if chunk is None and position < offset == row.high_watermark:
             # The source's log is empty, and starts after the target's end.
             end = offset if partition.state.cut is None else min(offset, partition.state.cut)
@@ -182,23 +189,35 @@ class Records:
                 partition.due_at = _next_tick(now, _ACTIVE_POLL_S)
             return None
         if position == 0:
-            first = offset if partition.state.first_offset is None else partition.state.first_offset
+            first = partition.state.first_offset
             partition.state = partition.state._replace(
-                complete_ms=partition.state.observed_ms, first_offset=first
+                complete_ms=partition.state.observed_ms, first_offset=offset if first is None else first
             )
-        elif isinstance(chunk, rules.Chunk) and (
-            problem := rules.check_tombstones(
-                partition.name, chunk.first_gap, partition.state.complete_ms, clock.now_ms(), topic.settings
-            )
-        ):
-            chunk, partition.state = problem, partition.state._replace(complete_ms=INCOMPLETE_MS)
+        elif isinstance(chunk, rules.Chunk):
+            chunk = self._check_tombstones(partition, chunk) or chunk
         if isinstance(chunk, Problem):
             partition.fail(chunk, now)
+            return None
+        if chunk.is_empty and offset < chunk.end < min(row.high_watermark, partition.state.cut or math.inf):
+            partition.empty_until = chunk.end
             return None
         if chunk.epoch is not None and chunk.epoch != partition.state.epoch:
             partition.state = partition.state._replace(epoch=chunk.epoch, epoch_start=chunk.epoch_start)
         partition.served_at = now
         return chunk
+
+    def _check_tombstones(self, partition: Partition, chunk: rules.Chunk) -> Problem | None:
+        """Record that a tombstone may be missing in a chunk. Return the problem, unless a topic copy allows that."""
+        state, copy, now_ms = partition.state, self._mirror.spec.copy, self._mirror.clock.now_ms()
+        problem = rules.check_tombstones(
+            partition.name, chunk.first_gap, state.complete_ms, now_ms, partition.topic.settings
+        )
+        if problem and copy and copy.allow_incomplete:
+            partition.state = state._replace(tombstone_gap=state.tombstone_gap or chunk.first_gap)
+            return None
+        if problem:
+            partition.state = state._replace(complete_ms=INCOMPLETE_MS)
+        return problem
 
     async def _append(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
         mirror, partitions = self._mirror, list(chunks)
@@ -267,10 +286,11 @@ class Records:
 
 def _needs_checkpoint(partition: Partition) -> bool:
     saved, state = partition.saved, partition.state
-    return saved is None or (saved.epoch, saved.cut, saved.first_offset) != (
+    return saved is None or (saved.epoch, saved.cut, saved.first_offset, saved.tombstone_gap) != (
         state.epoch,
         state.cut,
         state.first_offset,
+        state.tombstone_gap,
     )
 
 

@@ -42,6 +42,10 @@ def render(status: Json, *, partitions: bool = False) -> str:
     ]
     lines += _section("The promotion waits for", _limited(waiting))
     lines += _section("Given up", [text for topic in topics for text in topic.get("givenUp", ())])
+    differences = [text for topic in topics for text in topic.get("differences", ())]
+    if more := sum(topic.get("omittedDifferences", 0) for topic in topics):
+        differences.append(f"and {more} more, which the promotion has printed or logged")
+    lines += _section("Differences", differences)
     return "\n".join(lines).rstrip()
 
 

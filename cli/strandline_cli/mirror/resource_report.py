@@ -31,6 +31,8 @@ _TRANSIENT: Final = (
     Reason.SOURCE_UNAVAILABLE,
     Reason.TARGET_UNAVAILABLE,
     Reason.SOURCE_REJECTED,
+    Reason.SOURCE_DAMAGED,
+    Reason.LAGGING,
     Reason.TARGET_REJECTED,
     Reason.TOPIC_NOT_FOUND,
     Reason.GROUPS_NOT_COPIED,
@@ -116,6 +118,11 @@ def _findings(
 ) -> Iterator[dict[str, str]]:
     if forced := [topic for topic in status.topics if topic.forced]:
         yield finding("ForcedPromotion", _forced_message(forced), NOTE)
+    if differing := [topic.name for topic in status.topics if topic.differences or topic.omitted_differences]:
+        message = (
+            f"{first_names(differing)}: see the differences from the source with: strandline mirror status"
+        )
+        yield finding("TargetDiffers", message, NOTE)
     problems = status.all_problems()
     for reason, count in Counter(problem.reason for problem in problems).items():
         message = next(problem.message for problem in problems if problem.reason is reason)
@@ -173,7 +180,9 @@ def _listed_topics(status: MirrorStatus, pending: set[str]) -> list[dict[str, An
     """Return the topics that fit into the report. Each has the partitions that fit, and the number of the others."""
 
     def needs_attention(topic: TopicStatus) -> bool:
-        has_problem = bool(topic.problems) or any(row.problem for row in topic.partitions)
+        has_problem = bool(topic.problems or topic.differences) or any(
+            row.problem for row in topic.partitions
+        )
         return (
             topic.forced or has_problem or (bool(status.problems) and topic.state is not TopicState.PROMOTED)
         )

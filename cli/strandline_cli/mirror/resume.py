@@ -70,9 +70,9 @@ async def _verify(mirror: Mirror, partition: Partition) -> Problem | None:
     # A log can start inside a batch, and the source still returns the whole batch.
     available_from = min(source_start, batch.read_header(theirs).base_offset) if theirs else source_start
     problem = problem or _check_range(mirror, partition, available_from, source_end)
-    if problem is None:
+    if problem is None and topic.source is not None and topic.source.id == source_topic.id:
         _accept(partition, evidence, ours, theirs, source_start)
-        partition.verified_epoch = epoch
+        partition.verified_epoch, partition.continued_at = epoch, mirror.clock.monotonic()
     return problem
 
 
@@ -119,11 +119,11 @@ def _accept(
         state = state._replace(first_offset=min(source_start, state.cut))
     if state.problem is not None and state.problem.reason in rules.CHANGED_HISTORY:
         state, partition.tracked.problem = state._replace(problem=None), None
-    partition.state, partition.source_start = state, source_start
+    partition.state, partition.source_start, partition.empty_until = state, source_start, 0
 
 
 async def _read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) -> bytes | None:
-    """Return the first batch that ends after `offset`, or None if the log has none in format v2."""
+    """Return the first batch that ends after `offset`, or None if it is damaged or not in format v2."""
     leader = cluster.leader(key)
     # A response can be empty while the leader reads from its bucket, or throttles the client.
     for _ in range(_READ_ATTEMPTS):
@@ -137,7 +137,8 @@ async def _read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int)
             return None
         for start, header in batch.iter_batches(records):
             if header.next_offset > offset:
-                return bytes(records[start : start + header.size])
+                data = memoryview(records)[start : start + header.size]
+                return bytes(data) if batch.crc_ok(data) else None
     raise RequestError(cluster.side, f"the leader returns no records at offset {offset}")
 
 

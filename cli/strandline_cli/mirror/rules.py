@@ -26,6 +26,8 @@ from strandline_cluster.acl import (
     PatternType,
     Permission,
     ResourceType,
+    check_rule,
+    placeholder,
 )
 from strandline_cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 
@@ -33,6 +35,7 @@ QUIET_S: Final = 10.0
 """A guarded promotion waits until the source has received nothing for this long."""
 COPY_AGAIN: Final = "delete the topic in the target to copy it again, or promote it with force"
 CHANGED_HISTORY: Final = (Reason.DIVERGED, Reason.SOURCE_TRUNCATED)
+_LENGTH: Final = slice(batch.LENGTH_OFFSET, batch.LOG_OVERHEAD)
 _CLOCK_SKEW_MS: Final = 300_000
 """How far the clock of the target's brokers may be ahead of the copier's."""
 
@@ -64,20 +67,23 @@ class Setting(NamedTuple):
     """Whether the topic sets it, as opposed to a default."""
 
 
+def is_copied(name: str) -> bool:
+    """Return whether a setting is copied if the source topic sets it."""
+    config = TOPIC_CONFIGS.get(name)
+    return config is not None and config.supported and not name.startswith(_NEVER_COPIED)
+
+
 def copied_settings(source: Mapping[str, Setting]) -> dict[str, str]:
     """Return the settings that the target topic gets, in canonical form."""
-    found = {}
+    settings = {}
     for name, (value, is_explicit) in source.items():
-        config = TOPIC_CONFIGS.get(name)
-        if config is None or not config.supported or name.startswith(_NEVER_COPIED):
-            continue
-        if is_explicit or name in _ALWAYS_COPIED:
+        if is_copied(name) and (is_explicit or name in _ALWAYS_COPIED):
             try:
-                found[name] = config.normalise(value)
+                settings[name] = TOPIC_CONFIGS[name].normalise(value)
             except InvalidTopicConfig:
                 if name in _ALWAYS_COPIED:
-                    found[name] = value  # the target rejects it, which is safer than a default
-    return found
+                    settings[name] = value  # the target rejects it, which is safer than a default
+    return settings
 
 
 def changed_settings(wanted: Mapping[str, str], target: Mapping[str, Setting]) -> dict[str, str]:
@@ -119,29 +125,23 @@ class Chunk(NamedTuple):
     epoch_start: int | None = None
     first_gap: int | None = None
     """The first offset that has no record."""
+    is_empty: bool = False
+    """Whether compaction has removed the records of all these batches."""
 
 
 def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> Chunk | Problem | None:
     """Return the part of a fetch response that continues a log which ends at `position`, or None if there is none.
 
-    Nothing from `cut` on is taken. Raises DecodeError.
+    Nothing from `cut` on is taken. Empty batches after the last record are left for the next chunk, because the target
+    merges them with the gap that follows. A problem is returned once the batches before it are copied.
     """
     view = memoryview(records)
     start = stop = 0
     end, epoch, epoch_start, first_gap = position, None, None, None
-    tail = b""
-    while stop + batch.MAGIC_OFFSET < len(view) and end != cut:
-        if view[stop + batch.MAGIC_OFFSET] != batch.MAGIC:
-            if stop > start:
-                break
-            return Problem(
-                Reason.OLD_MESSAGE_FORMAT,
-                f"{name}: the source has records in a format of before Kafka 0.11; copy this topic with MirrorMaker, "
-                "or copy it again after they have expired",
-            )
-        _, header = next(batch.iter_batches(view, stop), (0, None))
-        if header is None:
-            break
+    chunk: Chunk | None = None
+    while end != cut and (header := _read_header(name, view[stop:], end)) is not None:
+        if isinstance(header, Problem):
+            return chunk or header
         if header.next_offset <= position and stop == start:
             start = stop = stop + header.size
             continue
@@ -156,13 +156,46 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
         if header.leader_epoch != epoch:
             epoch, epoch_start = header.leader_epoch, header.base_offset
         if cut is not None and header.next_offset > cut:
-            tail, end = _truncated(view[stop : stop + header.size], header, cut), cut
-        else:
-            stop, end = stop + header.size, header.next_offset
-    if end == position:
+            try:
+                tail = _truncated(view[stop : stop + header.size], header, cut)
+            except DecodeError as error:
+                return chunk or damaged(name, end, str(error))
+            return Chunk(bytes(view[start:stop]) + tail, cut, epoch, epoch_start, first_gap)
+        stop, end = stop + header.size, header.next_offset
+        if header.record_count or chunk is None or chunk.is_empty:
+            chunk = Chunk(view[start:stop], end, epoch, epoch_start, first_gap, not header.record_count)
+    return chunk
+
+
+def _read_header(name: str, records: memoryview, offset: int) -> batch.BatchHeader | Problem | None:
+    """Return the header of the first batch if that is intact, or None if it is incomplete."""
+    if len(records) <= batch.MAGIC_OFFSET:
         return None
-    return Chunk(
-        bytes(view[start:stop]) + tail if tail else view[start:stop], end, epoch, epoch_start, first_gap
+    # The checksum does not cover the format version, so a correct checksum reveals a damaged version.
+    magic, size = (
+        records[batch.MAGIC_OFFSET],
+        batch.LOG_OVERHEAD + int.from_bytes(records[_LENGTH], signed=True),
+    )
+    is_intact = batch.HEADER_SIZE <= size <= len(records) and batch.crc_ok(records[:size])
+    if magic < batch.MAGIC and not is_intact:
+        return Problem(
+            Reason.OLD_MESSAGE_FORMAT,
+            f"{name}: the source has records in a format of before Kafka 0.11; copy this topic with MirrorMaker, "
+            "or copy it again after they have expired",
+        )
+    if magic != batch.MAGIC:
+        return damaged(name, offset, f"format version {magic}")
+    if size > len(records):
+        return None
+    return batch.read_header(records) if is_intact else damaged(name, offset, "wrong checksum")
+
+
+def damaged(name: str, offset: int, cause: str) -> Problem:
+    """Return the problem of a partition whose source returns a damaged batch."""
+    return Problem(
+        Reason.SOURCE_DAMAGED,
+        f"{name}: the source's batch at offset {offset} is damaged ({cause}); the copy continues once the source has "
+        "repaired it, or once an intact replica leads the partition",
     )
 
 
@@ -174,8 +207,6 @@ def filler(end: int) -> bytes:
 def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
     if header.base_offset >= cut:
         return filler(cut)
-    if not batch.crc_ok(data):
-        raise DecodeError(f"the batch at offset {header.base_offset} has a wrong checksum")
     return batch.build_batch(
         [record for record in batch.iter_records(data) if record.offset < cut],
         base_offset=header.base_offset,
@@ -446,6 +477,59 @@ def narrow(rule: AclRule, spec: MirrorSpec) -> set[AclRule]:
             kind = PatternType.PREFIXED if selector.is_prefix else PatternType.LITERAL
             found.add(rule._replace(resource_name=selector.text, pattern_type=kind))
     return found
+
+
+def rejection_of(rule: AclRule) -> str | None:
+    """Return why the target rejects a rule. Kafka stores any text as a host, for example."""
+    try:
+        check_rule(rule)
+    except ValueError as error:
+        return str(error)
+    return None
+
+
+def may_omit(rule: AclRule) -> bool:
+    """Return whether a target without a rule still denies everything that the rule denies in the source.
+
+    Kafka compares a rule's host with the client's address, so a host name never matches. An address range may.
+    """
+    is_host_name = "/" not in rule.host and rejection_of(rule._replace(host=WILDCARD)) is None
+    return rule.permission is Permission.ALLOW or (is_host_name and rejection_of(rule) is not None)
+
+
+def wanted_rules(selected: Iterable[AclRule]) -> set[AclRule]:
+    """Return the rules that the target needs for the source's narrowed rules.
+
+    A placeholder stands in for a rule that the target rejects, because a name without any rule may be open to everyone.
+    """
+    wanted = set()
+    for rule in selected:
+        is_rejected = rejection_of(rule) is not None
+        if is_rejected and rejection_of(placeholder(rule)) is None:
+            wanted.add(placeholder(rule))
+        if not (is_rejected and may_omit(rule)):
+            wanted.add(rule)
+    return wanted
+
+
+def safe_revocations(ours: set[AclRule], missing: set[AclRule], surplus: set[AclRule]) -> list[AclRule]:
+    """Return the surplus Allow rules to delete although the `missing` rules cannot be created.
+
+    A rule stays if it may be the last one for a name that has rules in the source.
+    """
+    revoked = [rule for rule in surplus if rule.permission is Permission.ALLOW]
+    remaining = {(rule.resource_type, pattern_of(rule)) for rule in ours.difference(revoked)}
+
+    def has_other_rule(rule: AclRule) -> bool:
+        return any(kind is rule.resource_type and _covers(wide, pattern_of(rule)) for kind, wide in remaining)
+
+    unprotected = {(rule.resource_type, pattern_of(rule)) for rule in missing if not has_other_rule(rule)}
+    return [
+        rule
+        for rule in revoked
+        if has_other_rule(rule)
+        or not overlaps(rule, (pattern for kind, pattern in unprotected if kind is rule.resource_type))
+    ]
 
 
 def surplus_rules(

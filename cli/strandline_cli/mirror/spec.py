@@ -47,6 +47,8 @@ class TopicCopy:
     """Topic settings that replace those of the source."""
     starts: Mapping[int, int] = field(default_factory=dict)
     """The source's log start offsets when the copy was planned. The copy stalls if records after them are deleted."""
+    allow_incomplete: bool = False
+    """Whether the copy continues although compaction may have removed a tombstone before it was copied."""
 
 
 @dataclass(frozen=True)

@@ -71,12 +71,16 @@ class Partition:
     """The source's first readable offset."""
     deleted_below: int = 0
     """The log start in the source's last fetch response. Unlike `source_start`, it does not pass records that are lost."""
+    empty_until: int = 0
+    """The source has only empty batches from `copied` to this offset. The next append covers them with one filler."""
     source_stable: int | None = None
     """The source's last stable offset."""
     latest_source_end: int | None = None
     """Unlike `state.source_end`, this continues to change after the promotion."""
     verified_epoch: int | None = None
     """The source's leader epoch during the verification. Fetches name it, so an election ends the verification."""
+    continued_at: float = -math.inf
+    """When the partition was last verified or fetched."""
     busy: bool = False
     appending: bool = False
     due_at: float = 0.0
@@ -172,7 +176,7 @@ class Partition:
         if problem is not None and problem.reason not in UNAVAILABLE:
             if stored is None or stored.reason not in rules.CHANGED_HISTORY:
                 self.state = self.state._replace(problem=problem)
-            if problem.reason is not Reason.ACCESS_DENIED:
+            if problem.reason not in (Reason.ACCESS_DENIED, Reason.SOURCE_DAMAGED):
                 self.due_at = now + _STALLED_RETRY_S
 
 
@@ -191,6 +195,11 @@ class Topic:
     target_settings: Mapping[str, rules.Setting] | None = None
     settings: Mapping[str, str] = field(default_factory=dict)
     """The settings that the target should have."""
+    settings_changed_at: float = -math.inf
+    removed_settings: Mapping[str, str] = field(default_factory=dict)
+    """The last values of settings that the source has removed while this copier ran, until the target has removed them."""
+    differences: list[str] = field(default_factory=list)
+    """The result of the last periodic comparison."""
     accepted: Mapping[str, str] = field(default_factory=dict)
     """The last change of the retention settings that the target has accepted, at `accepted_at`, until it takes effect."""
     accepted_at: float = 0.0
@@ -222,6 +231,14 @@ class Topic:
     def is_following(self) -> bool:
         """Whether the target topic is a mirror that is not promoted, and its checkpoints are loaded."""
         return bool(self.partitions) and not self.promoted
+
+    def want_settings(self, settings: Mapping[str, str], now: float) -> None:
+        """Replace the settings that the target should have."""
+        if self.settings and settings != self.settings:
+            self.settings_changed_at = now
+        earlier = {**self.removed_settings, **self.settings}
+        self.removed_settings = {name: value for name, value in earlier.items() if name not in settings}
+        self.settings = settings
 
     def note(self, step: str, problem: Problem | None, now: float) -> None:
         """Record the outcome of a step."""

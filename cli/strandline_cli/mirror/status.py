@@ -26,6 +26,7 @@ class Reason(StrEnum):
     SOURCE_UNAVAILABLE = "SourceUnavailable"
     TARGET_UNAVAILABLE = "TargetUnavailable"
     ACCESS_DENIED = "AccessDenied"
+    SOURCE_DAMAGED = "SourceDamaged"
     SOURCE_REJECTED = "SourceRejected"
     TARGET_REJECTED = "TargetRejected"
     AUTHORIZATION_DISABLED = "AuthorizationDisabled"
@@ -113,6 +114,10 @@ class TopicStatus:
     """Whether the topic was promoted with `force`."""
     given_up: tuple[str, ...] = ()
     """What a forced promotion gave up, in sentences."""
+    differences: tuple[str, ...] = ()
+    """How the target differs from the source, apart from the lag. For a promoted topic, as of its promotion."""
+    omitted_differences: int = 0
+    """The number of further differences, which did not fit into the promotion's checkpoint."""
 
     @property
     def lag(self) -> int | None:
@@ -127,6 +132,8 @@ class TopicStatus:
             lag=self.lag,
             forced=self.forced or None,
             givenUp=list(self.given_up) or None,
+            differences=list(self.differences) or None,
+            omittedDifferences=self.omitted_differences or None,
             problems=[problem.to_json() for problem in self.problems],
             blockers=[problem.to_json() for problem in self.blockers],
             partitions=[partition.to_json() for partition in self.partitions],

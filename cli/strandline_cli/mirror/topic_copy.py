@@ -41,6 +41,7 @@ _FETCH_WAIT_MS: Final = 1000
 _GIVE_UP_S: Final = 120.0
 # A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
 _STALLED_S: Final = 3.0
+_RETRIED: Final = (*UNAVAILABLE, Reason.SETTINGS_DIFFER, Reason.SOURCE_DAMAGED, Reason.LAGGING)
 _RETENTION: Final = "retention.ms"
 _UPLOADS: Final = "remote.storage.enable"
 _MAX_RETENTION_MS: Final = (1 << 63) - 1
@@ -103,7 +104,9 @@ class TopicCopier:
         """Copy the records, make the copy writable, and return its status."""
         request = self._request
         selected = (Selector(request.source),)
-        copy = TopicCopy(request.name, plan.ends, request.groups, plan.settings, plan.starts)
+        copy = TopicCopy(
+            request.name, plan.ends, request.groups, plan.settings, plan.starts, request.allow_incomplete
+        )
         spec = MirrorSpec(selected, copy=copy)
         copier = Copier(
             spec,
@@ -119,7 +122,8 @@ class TopicCopier:
             # The cleaner may have run since the plan. If the source is still complete, it was complete for the copier.
             await self._check_compaction(plan)
             copier.update(replace(spec, promote=selected))
-            return await self._wait(copier, task, lambda status: status.promoted, show_progress)
+            await self._wait(copier, task, lambda status: status.promoted, show_progress)
+            return await copier.outcome()
         except CommandError as error:
             raise CommandError(
                 f"{error.message}. {request.name} is not writable, if it was created. Run this command again to "
@@ -214,7 +218,11 @@ class TopicCopier:
                     raise CommandError(f"{self._request.source} was deleted during the copy")
                 if reason is Reason.ACCESS_DENIED:
                     raise CommandError(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
-                if reason not in (*UNAVAILABLE, Reason.SETTINGS_DIFFER):
+                if reason is Reason.TOMBSTONES_MAY_BE_MISSING and not self._request.allow_incomplete:
+                    raise CommandError(
+                        message.replace(rules.COPY_AGAIN, "pass --allow-incomplete to accept that")
+                    )
+                if reason not in _RETRIED:
                     raise CommandError(message.removesuffix(f"; {rules.COPY_AGAIN}"))
             if now > progressed_at + _GIVE_UP_S:
                 problems += [blocker for topic in status.topics for blocker in topic.blockers]

@@ -12,7 +12,7 @@ from typing import Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror import calls, older_sources, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
@@ -125,11 +125,12 @@ class Topics:
         origin = mirror_source(mirror.source.id or "", source.id_text) if source else ""
         if origin != topic.origin:
             topic.origin, topic.source_settings = origin, None
+            for partition in topic.partitions:
+                partition.verified_epoch = None
         if isinstance(theirs, Mapping):
-            topic.source_settings = theirs
-            topic.settings = rules.copied_settings(theirs) | dict(
-                mirror.spec.copy.settings if mirror.spec.copy else {}
-            )
+            topic.source_settings = older_sources.translate_settings(theirs)
+            replaced = mirror.spec.copy.settings if mirror.spec.copy else {}
+            topic.want_settings({**rules.copied_settings(topic.source_settings), **replaced}, now)
         if isinstance(ours, Mapping):
             topic.target_settings = ours
             topic.mark_incomplete(mirror.clock.now_ms())
@@ -167,7 +168,7 @@ class Topics:
                 f"{name}: the source topic was deleted, or the copier may no longer describe it; delete the topic in "
                 "the target, or promote it with force",
             )
-        if topic.origin and topic.follows and topic.origin != topic.follows:
+        if topic.origin and topic.follows and older_sources.is_other_topic(topic.follows, topic.origin):
             if topic.promoted:
                 message = (
                     f"{name}: the source topic was created again after the promotion; move its producers"
@@ -295,6 +296,7 @@ class Topics:
             partial(self._change_settings, topic, changes),
             partial(self._change_limited, topic, limited),
             partial(self._add_partitions, topic),
+            partial(self._remove_settings, topic),
         ):
             try:
                 await step()
@@ -303,7 +305,7 @@ class Topics:
         if failures:
             raise failures[0]
 
-    async def _change_settings(self, topic: Topic, changes: Mapping[str, str]) -> None:
+    async def _change_settings(self, topic: Topic, changes: Mapping[str, str | None]) -> None:
         if changes:
             if any(entry.state.complete_ms == INCOMPLETE_MS for entry in topic.existing):
                 # Without the former settings, the next copier could not tell that tombstones may be missing.
@@ -311,6 +313,11 @@ class Topics:
             await calls.alter_settings(self._mirror.target, topic.name, changes)
             logger.info("%s: changed %s", topic.name, ", ".join(changes))
             self.rediscover(Side.TARGET)
+
+    async def _remove_settings(self, topic: Topic) -> None:
+        """Remove the settings that the source has removed, unless a user has given the target another value."""
+        await self._change_settings(topic, dict.fromkeys(_obsolete_settings(topic)))
+        topic.removed_settings = {}
 
     async def _change_limited(self, topic: Topic, changes: Mapping[str, str]) -> None:
         """Like `_change_settings`, but also fail if the change has no effect. A tenant's limit replaces the value -1."""
@@ -342,6 +349,7 @@ class Topics:
     def _explain_differences(self, topic: Topic, error: RequestError) -> str:
         changes = rules.changed_settings(topic.settings, topic.target_settings or {})
         wanted = [f"{name}={value}" for name, value in changes.items()]
+        wanted += [f"no {name}" for name in _obsolete_settings(topic)]
         if (count := self.partition_count(topic)) > len(topic.existing):
             wanted.append(f"{count} partitions")
         message = (
@@ -350,6 +358,15 @@ class Topics:
         if changes.keys().isdisjoint(_LIMITED):
             return message
         return f"{message.rstrip('.')}. Records that the target deletes meanwhile are not copied again"
+
+
+def _obsolete_settings(topic: Topic) -> list[str]:
+    ours = topic.target_settings or {}
+    return [
+        name
+        for name, value in topic.removed_settings.items()
+        if ours.get(name) == rules.Setting(value, is_explicit=True)
+    ]
 
 
 def _explain_conflict(topic: Topic, source_id: str | None, target_id: str | None) -> str:

@@ -12,13 +12,13 @@ from tests.harness.trio import patch_spec
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands.topic_copy import copy_topic
-from strandline_cli.mirror import rules
+from strandline_cli.mirror import acls, rules
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
-from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType
+from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType, placeholder
 from strandline_cluster.model import CLUSTER, USER
 
 ACLS = replace(SPEC, acls=True)
@@ -303,3 +303,41 @@ def test_only_an_allow_rule_that_grants_no_more_than_a_declared_one_is_covered()
     assert rules.covered_rules(covered | others, {declared, deny}) == covered
     assert not rules.covered_rules({declared}, {declared._replace(host="10.0.0.1")})
     assert not rules.covered_rules({declared}, {declared._replace(permission=Permission.DENY)})
+
+
+def test_a_rule_that_the_target_rejects_opens_nothing_and_holds_back_no_revocation(tmp_path, monkeypatch):
+    by_name, alice = rule("shop.orders", "app")._replace(host="app.example.org"), rule("shop.orders", "alice")
+    by_range = rule("shop.", "bob", Permission.DENY)._replace(host="10.0.0.0/8")
+    in_source = {by_name, alice}
+
+    async def describe_as_kafka(cluster, *principal):
+        return set(in_source) if cluster.side == "source" else await describe_acls(cluster, *principal)
+
+    monkeypatch.setattr(acls, "describe_acls", describe_as_kafka)
+
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create("shop.orders")
+            await authorize(both.target)
+            plan = await both.plan(ACLS)
+            assert (plan.acls, plan.problems) == ([alice], [])
+            await both.start(ACLS)
+            await both.copied(0)
+            assert await both.target.retry(describe_acls) == {alice, placeholder(by_name)}
+            (difference,) = (await both.inspect(ACLS)).topics[0].differences
+            assert plan.warnings == [difference]
+
+            in_source.remove(alice)
+            in_source.update({by_range, rule("shop.orders", "bob")})
+            message = await both.problem(Reason.TARGET_REJECTED)
+            assert [problem.message for problem in (await both.plan(ACLS)).problems] == [message]
+            assert await both.target.retry(describe_acls) == {placeholder(by_name), placeholder(by_range)}
+
+    run(scenario())
+
+
+def test_the_last_rule_of_a_name_is_not_revoked_while_its_replacement_is_missing():
+    replaced, revoked = rule("shop.a", "alice"), rule("shop.b", "alice")
+    assert rules.safe_revocations({replaced, revoked}, {rule("shop.a", "bob")}, {replaced, revoked}) == [
+        revoked
+    ]

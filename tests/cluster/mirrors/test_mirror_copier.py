@@ -271,9 +271,12 @@ def test_a_promotion_warns_that_the_targets_retention_may_have_deleted_records(t
             await source.create(ORDERS, 1, {"retention.ms": "-1"})
             copier = Pair(source, site_of(target, target.node)).new_copier(PROMOTE)
             await commands._wait(copier, {ORDERS}, None)
-        (warning,) = (line for line in capsys.readouterr().err.splitlines() if line.startswith("warning"))
+        warning, difference = (
+            line for line in capsys.readouterr().err.splitlines() if line.startswith("warning")
+        )
         assert "it applies retention.ms=60000" in warning
         assert "not copied again" in warning
+        assert "retention.ms is -1 in the source and 60000 in the target" in difference
 
     run(scenario())
 

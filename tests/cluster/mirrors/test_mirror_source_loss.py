@@ -38,6 +38,10 @@ def test_a_standby_keeps_the_records_that_the_sources_bucket_has_lost(tmp_path):
                 await both.start(MirrorSpec((Selector(TOPIC),)))
                 await asyncio.sleep(7)
                 assert await target.offset(TOPIC, calls.EARLIEST) == 0
+                both.copier.update(MirrorSpec((Selector(TOPIC),), promote=(Selector(TOPIC),)))
+                (difference,) = (await both.until(lambda status: status.promoted)).topics[0].differences
+                assert "the source has lost offsets 0 to" in difference
+                assert await target.offset(TOPIC, calls.EARLIEST) == 0
                 await both.kill()
 
     run(scenario())

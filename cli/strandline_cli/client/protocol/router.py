@@ -50,15 +50,30 @@ class Router:
             return version in connection.versions.get(api, ())
 
     async def send(
-        self, api: ApiKey, body: Mapping[str, Any], broker: int | None = None, timeout_s: float = TIMEOUT_S
+        self,
+        api: ApiKey,
+        body: Mapping[str, Any],
+        broker: int | None = None,
+        timeout_s: float = TIMEOUT_S,
+        *,
+        max_version: int | None = None,
     ) -> Any:
         """Send a request to a broker, or to any broker, and return the response."""
         address = await self._any_address() if broker is None else self._address(broker)
-        return await self._send(address, api, body, timeout_s)
+        return await self._send(address, api, body, timeout_s, max_version)
 
-    async def _send(self, address: Address, api: ApiKey, body: Mapping[str, Any], timeout_s: float) -> Any:
+    async def _send(
+        self,
+        address: Address,
+        api: ApiKey,
+        body: Mapping[str, Any],
+        timeout_s: float,
+        max_version: int | None = None,
+    ) -> Any:
         async with self.connections.use(address, timeout_s) as connection:
-            offered = connection.versions.get(api, ())
+            offered = connection.versions.get(api, range(0))
+            if max_version is not None:
+                offered = range(offered.start, min(offered.stop, max_version + 1))
             version = max((version for version in self._versions[api] if version in offered), default=None)
             if version is None:
                 message = f"the broker lacks {api.display_name} version {self._versions[api][0]}"

@@ -7,7 +7,7 @@ from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
-from strandline_cli.mirror import checkpoint, rules
+from strandline_cli.mirror import checkpoint, older_sources, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.rules import Comparison, Evidence, Setting
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
@@ -139,6 +139,45 @@ def test_a_frozen_restriction_holds_back_the_changes_that_depend_on_it():
         {deny_all, allow},
         {allow_all, deny},
     )
+
+
+UNLIMITED = str(2**63 - 1)
+
+
+@pytest.mark.parametrize(
+    ("reported", "limits"),
+    [
+        ({}, (UNLIMITED, UNLIMITED)),
+        ({"difference": "5"}, ("5", "5")),
+        ({"difference": "5", "before": UNLIMITED, "after": "7"}, ("5", "7")),
+        ({"before": UNLIMITED, "after": "7"}, (UNLIMITED, "7")),
+    ],
+)
+def test_settings_of_older_sources_keep_their_effect(reported, limits):
+    source = {f"message.timestamp.{name}.max.ms": Setting(value, False) for name, value in reported.items()}
+    copied = rules.copied_settings(
+        older_sources.translate_settings(source | {"delete.retention.ms": Setting("-1", False)})
+    )
+    assert (copied["message.timestamp.before.max.ms"], copied["message.timestamp.after.max.ms"]) == limits
+    assert copied["delete.retention.ms"] == UNLIMITED
+
+
+@pytest.mark.parametrize(
+    ("version", "is_old"), [("0.10.2-IV0", True), ("0.9.0", True), ("0.11.0", False), ("2.8", False)]
+)
+def test_an_old_message_format_is_recognized(version, is_old):
+    assert (
+        bool(older_sources.check_message_format("t", {"message.format.version": Setting(version, True)}))
+        is is_old
+    )
+
+
+@pytest.mark.parametrize("position", [batch.LENGTH_OFFSET + 3, batch.MAGIC_OFFSET, -1])
+def test_a_flipped_bit_is_damage_in_the_source(position):
+    damaged = bytearray(build(1))
+    damaged[position] ^= 2
+    assert rules.take_batches("t-0", build(0) + damaged + build(2), 0, None).end == 1
+    assert rules.take_batches("t-0", damaged + build(2), 1, None).reason is Reason.SOURCE_DAMAGED
 
 
 def test_a_checkpoint_belongs_to_one_topic_id():

@@ -1,0 +1,244 @@
+"""The one comparison of a mirror's two clusters: offsets, settings, groups and ACLs (design section 6.9).
+
+Promotions, `status` and `topics copy` all use it. It reads both clusters instead of trusting what the copier has done, so
+it also finds what the source has removed or reset. It changes neither cluster. A part that cannot be read is named like a
+difference, so an empty result means that the two sides are equal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from strandline_cli.mirror import calls, differences, older_sources, rules
+from strandline_cli.mirror.acls import read_acls
+from strandline_cli.mirror.cluster import Key
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.groups import BothOffsets, Groups
+from strandline_cli.mirror.resume import resume
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.state import Mirror, Partition, Topic
+from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
+from strandline_cluster.acl import AclRule, ResourceType
+from strandline_cluster.mirroring import mirror_source
+
+_MAX_PARTITIONS_PER_GROUP: Final = 5
+
+
+@dataclass
+class Result:
+    """The outcome of a comparison."""
+
+    differences: dict[Topic, list[str]]
+    blockers: list[Problem] = field(default_factory=list)
+    """What a promotion without `force` waits for: an unavailable cluster, and records that are not deleted yet."""
+
+
+async def compare(
+    mirror: Mirror, groups: Groups, topics: Iterable[Topic], *, final: bool, timeout_s: float | None = None
+) -> Result:
+    """Compare these topics, with their groups and ACLs. Only a `final` comparison includes the lag."""
+    return await _Comparison(mirror, groups, list(topics), final=final).run(timeout_s)
+
+
+class _Comparison:
+    def __init__(self, mirror: Mirror, groups: Groups, topics: list[Topic], *, final: bool) -> None:
+        self._mirror, self._groups, self._final = mirror, groups, final
+        self._result = Result({topic: [] for topic in topics})
+        self._topics = [
+            topic for topic in topics if topic.source is not None and not mirror.problem("source")
+        ]
+        self._partitions = {
+            partition.source_key: partition for topic in self._topics for partition in topic.existing
+        }
+
+    async def run(self, timeout_s: float | None) -> Result:
+        for topic in self._result.differences:
+            self._name_known(topic)
+        parts = {
+            "records": self._compare_records,
+            "settings": self._compare_settings,
+            "groups": self._compare_groups,
+        }
+        if self._final and self._mirror.spec.copy is None:
+            parts["partitions"] = self._compare_partitions
+        if self._mirror.spec.acls:
+            parts["ACLs"] = self._compare_acls
+        if self._topics:
+            await calls.for_each(parts, lambda name: self._attempt(name, parts[name], timeout_s))
+        for texts in self._result.differences.values():
+            texts[:] = sorted(set(texts))
+        return self._result
+
+    async def _attempt(self, part: str, work: Callable[[], Awaitable[None]], timeout_s: float | None) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                await work()
+        except TimeoutError:
+            self._fail(self._topics, part, Problem(Reason.SOURCE_UNAVAILABLE, "no response in time"))
+        except RequestError as error:
+            self._fail(self._topics, part, problem_of(error))
+
+    def _name(self, topic: Topic, *texts: str) -> None:
+        self._result.differences[topic] += texts
+
+    def _fail(self, topics: Iterable[Topic], part: str, problem: Problem) -> None:
+        if problem.reason in UNAVAILABLE or part == "records":
+            self._result.blockers.append(problem)
+        for topic in topics:
+            cause = rules.without_advice(problem).removeprefix(f"{topic.name}: ")
+            self._name(topic, f"{topic.name}: {part} not compared: {cause}")
+
+    def _name_known(self, topic: Topic) -> None:
+        """Name what needs no request. Until a promotion, the status has these as problems or as lag."""
+        if not self._final:
+            return
+        if topic not in self._topics:
+            unknown = Problem(Reason.SOURCE_UNAVAILABLE, "the source topic cannot be read")
+            cause = topic.mismatch.problem or self._mirror.problem("source") or unknown
+            self._fail([topic], "records, settings, groups and ACLs", cause)
+        for partition in topic.existing:
+            if (gap := partition.state.tombstone_gap) is not None:
+                self._name(
+                    topic,
+                    f"{partition.name}: the copy took longer than delete.retention.ms, so keys that were deleted at "
+                    f"offset {gap} or later may have a value",
+                )
+
+    async def _compare_partitions(self) -> None:
+        in_source = await self._mirror.source.describe([topic.source_name for topic in self._topics])
+        in_target = await self._mirror.target.describe([topic.name for topic in self._topics])
+        for topic in self._topics:
+            theirs, ours = in_source.get(topic.source_name), in_target.get(topic.name)
+            origin = theirs and mirror_source(self._mirror.source.id or "", theirs.id_text)
+            if not origin or older_sources.is_other_topic(topic.follows, origin):
+                self._name(topic, f"{topic.name}: the source topic was deleted or created again")
+            elif theirs and ours and len(theirs.leaders) != len(ours.leaders):
+                counts = f"{len(theirs.leaders)} in the source and {len(ours.leaders)} in the target"
+                self._name(topic, f"{topic.name}: the number of partitions is {counts}")
+            # Another copier may have added partitions that this one has not seen yet.
+            for index in range(len(topic.existing), len(ours.leaders) if ours else 0):
+                self._fail([topic], "records", Problem(Reason.LAGGING, f"{topic.name}-{index} is new"))
+
+    async def _compare_records(self) -> None:
+        mirror, partitions = self._mirror, self._partitions
+        if self._final and mirror.spec.copy is None:
+            await calls.for_each(partitions.values(), self._compare_history)
+        # The target is read first, because a copier only moves it towards the source.
+        ours = await calls.list_ranges(mirror.target, [partition.key for partition in partitions.values()])
+        theirs = await calls.list_ranges(mirror.source, list(partitions))
+
+        async def compare_log(partition: Partition) -> None:
+            try:
+                logs = await self._read_logs(partition, theirs[partition.source_key], ours[partition.key])
+            except RequestError as error:
+                self._fail([partition.topic], "records", problem_of(error, partition.name))
+                return
+            is_copying = partition.verified_epoch is not None
+            texts = differences.of_records(partition.name, logs, final=self._final, is_copying=is_copying)
+            self._name(partition.topic, *texts)
+            if logs.purged:
+                message = f"{partition.name}: the records below offset {logs.purged.stop} are not deleted yet"
+                self._result.blockers.append(Problem(Reason.LAGGING, message))
+
+        await calls.for_each(partitions.values(), compare_log)
+
+    async def _compare_history(self, partition: Partition) -> None:
+        """Name a partition whose records may differ although its offsets are equal."""
+        if partition.topic.promoted:
+            return
+        if partition.verified_epoch != self._mirror.source.leader(partition.source_key).epoch:
+            await resume(self._mirror, partition)
+        if partition.state.problem is not None:
+            self._name(partition.topic, rules.without_advice(partition.state.problem))
+        elif partition.verified_epoch is None and partition.tracked.problem is not None:
+            self._fail([partition.topic], "records", partition.tracked.problem)
+
+    async def _read_logs(
+        self, partition: Partition, theirs: range | RequestError, ours: range | RequestError
+    ) -> differences.Logs:
+        """Find out whether the source has deleted or lost what only the target has. Raises RequestError."""
+        if isinstance(theirs, RequestError):
+            raise theirs
+        if isinstance(ours, RequestError):
+            raise ours
+        source, key, deleted_below = self._mirror.source, partition.source_key, theirs.start
+        if ours.start < theirs.start and (topic := partition.topic.source) is not None:
+            leader = source.leader(key)
+            end = calls.Position(key, topic.id, leader.epoch, theirs.stop)
+            if (row := (await calls.fetch(source, leader.broker, [end], 1, 0)).get(key)) is None:
+                raise RequestError(Side.SOURCE, "the leader reports no log start")
+            check(Side.SOURCE, row)
+            deleted_below = row.log_start_offset
+        if partition.state.cut is not None:
+            theirs = range(theirs.start, min(theirs.stop, partition.state.cut))
+        return differences.Logs(theirs, ours, deleted_below)
+
+    async def _compare_settings(self) -> None:
+        mirror = self._mirror
+        in_source = await calls.describe_settings(
+            mirror.source, [topic.source_name for topic in self._topics]
+        )
+        in_target = await calls.describe_settings(mirror.target, [topic.name for topic in self._topics])
+        for topic in self._topics:
+            theirs, ours = in_source[topic.source_name], in_target[topic.name]
+            if isinstance(theirs, RequestError):
+                self._fail([topic], "settings", problem_of(theirs))
+            elif isinstance(ours, RequestError):
+                self._fail([topic], "settings", problem_of(ours))
+            else:
+                theirs = older_sources.translate_settings(theirs)
+                wanted = {
+                    **rules.copied_settings(theirs),
+                    **(mirror.spec.copy.settings if mirror.spec.copy else {}),
+                }
+                self._name(topic, *differences.of_settings(topic.name, theirs, wanted, ours))
+
+    async def _compare_groups(self) -> None:
+        groups, problems = await self._groups.read_both(self._partitions)
+        for problem in problems:
+            self._fail(self._topics, "groups", problem)
+        # The ends are read last, so that a consumer's progress cannot look like an offset beyond the end.
+        read = [key for key in self._partitions if any(key in offsets.theirs for offsets in groups.values())]
+        ends = await calls.list_offsets(self._mirror.source, read, calls.LATEST)
+        for key, end in ends.items():
+            if isinstance(end, RequestError):
+                self._fail([self._partitions[key].topic], "groups", problem_of(end))
+        known_ends = {key: end for key, end in ends.items() if isinstance(end, int)}
+        source_keys = {partition.key: key for key, partition in self._partitions.items()}
+        for name, offsets in groups.items():
+            keys = offsets.theirs.keys() | {source_keys[key] for key in offsets.ours if key in source_keys}
+            self._compare_group(name, offsets, sorted(keys), known_ends)
+
+    def _compare_group(
+        self, name: str, offsets: BothOffsets, keys: list[Key], ends: Mapping[Key, int]
+    ) -> None:
+        places: dict[tuple[Topic, str], list[str]] = {}
+        for key in keys:
+            partition = self._partitions[key]
+            theirs, ours, cut = offsets.theirs.get(key), offsets.ours.get(partition.key), partition.state.cut
+            if theirs and ours and ours.offset == cut and ours.offset < theirs.offset <= ends.get(key, 0):
+                continue  # the group has read the whole topic copy
+            if text := differences.of_group(theirs, ours, ends.get(key), final=self._final):
+                sides = (("source", theirs), ("target", ours))
+                values = ", ".join(f"{side} {committed.offset}" for side, committed in sides if committed)
+                places.setdefault((partition.topic, text), []).append(f"{partition.name} ({values})")
+        for (topic, text), partitions in places.items():
+            listed, others = partitions[:_MAX_PARTITIONS_PER_GROUP], partitions[_MAX_PARTITIONS_PER_GROUP:]
+            where = ", ".join(listed) + (f" and {len(others)} more" if others else "")
+            self._name(topic, f"group {name} {text.format(where)}")
+
+    async def _compare_acls(self) -> None:
+        for rule, text in differences.of_acls(await read_acls(self._mirror)):
+            if (topic := self._topic_of(rule)) is not None:
+                self._name(topic, text)
+
+    def _topic_of(self, rule: AclRule | None) -> Topic | None:
+        """Return the topic under which a rule is named, or None if the rule concerns only other topics."""
+        if rule is not None and rule.resource_type is ResourceType.TOPIC:
+            for topic in (*self._topics, *self._mirror.topics.values()):
+                if rules.overlaps(rule, [Selector(topic.name)]):
+                    return topic if topic in self._topics else None
+        return self._topics[0]

@@ -1,0 +1,127 @@
+"""Foresees stalls for `strandline mirror plan`, by taking the copier's next step for each partition without its append.
+
+The step verifies the partition, fetches the next batches, and applies the rules of the copier and of the target's leader.
+Batches further on are not read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log import mirrored
+from strandline_broker.log.config import LogConfig
+from strandline_cli.mirror import calls, older_sources, rules
+from strandline_cli.mirror.cluster import Key
+from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.records import FETCH_BYTES
+from strandline_cli.mirror.resume import resume
+from strandline_cli.mirror.state import Mirror, Partition, Topic
+from strandline_cli.mirror.status import Problem, Reason
+
+_SAMPLE_BYTES: Final = 64 << 10
+_FETCH_WAIT_MS: Final = 1000
+# A first pass is assumed to run between these two rates, and the copier to pause for up to this long.
+_FAST_BYTES_PER_MS: Final = 200_000
+_SLOW_BYTES_PER_MS: Final = 10_000
+_PAUSE_MS: Final = 600_000
+
+
+async def stalls(mirror: Mirror, topics: Sequence[Topic], sizes: Mapping[Key, int]) -> list[Problem]:
+    """Return the first foreseeable stall of each topic for each reason. `sizes` are those of the source's partitions."""
+    problems: dict[tuple[str, Reason], Problem] = {}
+
+    def note(topic: Topic, problem: Problem | None) -> None:
+        if problem is not None:
+            problems.setdefault((topic.name, problem.reason), problem)
+
+    async def try_partition(partition: Partition) -> None:
+        try:
+            note(partition.topic, await _try_next_step(mirror, partition))
+        except RequestError as error:
+            note(partition.topic, problem_of(error, partition.name))
+
+    partitions: list[Partition] = []
+    for topic in topics:
+        note(topic, older_sources.check_message_format(topic.name, topic.source_settings or {}))
+        if _outlasts_tombstones(topic, sizes):
+            note(topic, Problem(Reason.TOMBSTONES_MAY_BE_MISSING, _short_retention(topic, "will")))
+        indexes = topic.source.leaders if topic.source else ()
+        partitions += topic.partitions or [Partition(topic, index) for index in sorted(indexes)]
+    await calls.for_each(partitions, try_partition)
+    return sorted(problems.values())
+
+
+def warnings(topic: Topic, sizes: Mapping[Key, int]) -> Iterator[str]:
+    """Describe a stall that a slow first pass or a short pause would cause. All topics share the copier's throughput."""
+    first_pass_ms = 0 if topic.target else sum(sizes.values()) // _SLOW_BYTES_PER_MS
+    is_at_risk = rules.may_lack_tombstones(0, first_pass_ms + _PAUSE_MS, topic.settings)
+    if is_at_risk and not _outlasts_tombstones(topic, sizes):
+        yield _short_retention(topic, "may")
+
+
+def _outlasts_tombstones(topic: Topic, sizes: Mapping[Key, int]) -> bool:
+    """Return whether even a fast first pass takes longer than the source keeps tombstones."""
+    if topic.target is not None or topic.source is None:
+        return False
+    largest = max(sizes.get((topic.name, index), 0) for index in topic.source.leaders)
+    return largest > FETCH_BYTES and rules.may_lack_tombstones(
+        0, largest // _FAST_BYTES_PER_MS, topic.settings
+    )
+
+
+def _short_retention(topic: Topic, verb: str) -> str:
+    value = topic.settings.get("delete.retention.ms", "unknown")
+    return (
+        f"{topic.name}: the copy {verb} fall further behind than delete.retention.ms={value}, and then stalls at "
+        "compacted records; raise that setting in the source until the promotion"
+    )
+
+
+async def _try_next_step(mirror: Mirror, partition: Partition) -> Problem | None:
+    """Return the problem that the copier's next step would meet. Raises RequestError."""
+    topic, source, key = partition.topic, mirror.source, partition.source_key
+    assert topic.source is not None
+    if partition.index < len(topic.existing):
+        await resume(mirror, partition)
+        if partition.verified_epoch is None:
+            return partition.tracked.problem
+    position, leader = partition.copied or 0, source.leader(key)
+    offset = max(position, await calls.list_offset(source, key, calls.EARLIEST))
+    is_behind = offset < await calls.list_offset(source, key, calls.LATEST)
+    wanted = [calls.Position(key, topic.source.id, leader.epoch, offset)]
+    rows = await calls.fetch(source, leader.broker, wanted, _SAMPLE_BYTES, _FETCH_WAIT_MS if is_behind else 0)
+    # The source may throttle the fetch, or retention may have passed the offset meanwhile.
+    if (row := rows.get(key)) is None or row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+        return None
+    check(Side.SOURCE, row)
+    chunk = rules.take_batches(partition.name, row.records or b"", position, None)
+    if not isinstance(chunk, rules.Chunk):
+        return chunk
+    gap, now_ms = chunk.first_gap if position else None, mirror.clock.now_ms()
+    problem = rules.check_tombstones(partition.name, gap, partition.state.complete_ms, now_ms, topic.settings)
+    return problem or _check_append(partition, chunk)
+
+
+def _check_append(partition: Partition, chunk: rules.Chunk) -> Problem | None:
+    """Validate batches as the target's leader would, once it has the source's settings."""
+    ours = partition.topic.target_settings or {}
+    settings = {name: setting.value for name, setting in ours.items()}
+    try:
+        config = LogConfig.from_topic_config(
+            settings | rules.changed_settings(partition.topic.settings, ours)
+        )
+    except ValueError:
+        return None  # the plan reports that the target rejects these settings
+    try:
+        batches = mirrored.validate_batches(
+            memoryview(bytearray(chunk.records)), partition.copied or 0, config
+        )
+        if config.compact:
+            mirrored.validate_records(batches, config)
+    except KafkaError as error:
+        return Problem(
+            Reason.TARGET_REJECTED, f"{partition.name}: the target would reject a batch: {error.message}"
+        )
+    return None

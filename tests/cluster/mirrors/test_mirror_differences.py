@@ -1,0 +1,123 @@
+"""What the source removes or resets is followed, or else the status and the promotion name it."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from tests.harness.in_process import eventually, run
+from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site
+
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.commands import mirror as commands
+from strandline_cli.mirror import calls, offsets, report
+from strandline_cli.mirror.spec import Selector
+from strandline_cli.mirror.status import Reason
+
+ORDERS = "shop.orders"
+PROMOTE = replace(SPEC, promote=SHOP)
+FORCE = replace(SPEC, promote=(Selector(ORDERS, force=True),))
+
+
+async def copy_and_purge(both):
+    await both.source.create(ORDERS, 1, {"cleanup.policy": "compact"})
+    await both.source.produce(ORDERS, b"a", b"b", b"c", key=b"k")
+    await both.start()
+    await both.copied(3)
+    await both.kill()
+    await both.source.alter(ORDERS, {"cleanup.policy": "delete"})
+    await both.source.delete_records(ORDERS, 2)
+    await both.source.alter(ORDERS, {"cleanup.policy": "compact"})
+
+
+def test_records_that_were_purged_from_a_compacted_topic_are_deleted(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await copy_and_purge(both)
+            await both.start(PROMOTE)
+            (topic,) = (await both.until(lambda status: status.promoted)).topics
+            assert (await both.target.offset(ORDERS, calls.EARLIEST), topic.differences) == (2, ())
+
+    run(scenario())
+
+
+def test_purged_records_that_remain_block_a_promotion_without_force(tmp_path, monkeypatch):
+    monkeypatch.setattr(offsets, "_wanted_start", lambda _: 0)
+
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await copy_and_purge(both)
+            await both.start(PROMOTE)
+            assert "below offset 2 are not deleted yet" in await both.problem(Reason.LAGGING)
+            both.copier.update(FORCE)
+            (topic,) = (await both.until(lambda status: status.promoted)).topics
+            assert topic.differences == (
+                f"{ORDERS}-0: the source has deleted offsets 0 to 1, which the target still has",
+            )
+
+    run(scenario())
+
+
+def test_the_status_and_the_promotion_name_what_was_reset_while_no_copier_ran(tmp_path):
+    expected = [
+        "group shop.beyond is beyond the source's end in shop.orders-0 (source 50, target 2)",
+        "group shop.deleted has offsets only in the target, for shop.orders-0 (target 2)",
+        "group shop.rewound is ahead of the source in shop.orders-0 (source 1, target 2)",
+        "shop.orders: segment.ms is 604800000 in the source and 60000 in the target",
+    ]
+
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, target = both.source, both.target
+            await source.create(ORDERS, 1, {"segment.ms": "60000", "segment.jitter.ms": "5"})
+            await source.produce(ORDERS, b"a", b"b")
+            for group in ("shop.beyond", "shop.deleted", "shop.rewound", "shop.streams"):
+                await source.commit(group, ORDERS, 2)
+            await both.start()
+            await both.copied(2)
+            await source.alter(ORDERS, {"segment.jitter.ms": None})
+            await asyncio.sleep(12)
+            assert (await target.settings(ORDERS))["segment.jitter.ms"] == "0"
+            await both.kill()
+            await source.alter(ORDERS, {"segment.ms": None})
+            await source.ask(ApiKey.DELETE_GROUPS, 2, {"groups_names": ["shop.deleted"]})
+            await source.commit("shop.beyond", ORDERS, 50)
+            await source.commit("shop.rewound", ORDERS, 1)
+            await source.commit("shop.streams", ORDERS, 2, "new metadata")
+
+            differences = (await both.inspect()).topics[0].differences
+            assert [text[: len(start)] for text, start in zip(differences, expected, strict=True)] == expected
+            await both.start()
+            await both.until(lambda status: status.topics[0].differences == differences)
+            await source.alter(ORDERS, {"retention.ms": "-1"})
+            both.copier.update(PROMOTE)
+            await both.until(lambda status: status.promoted)
+            await source.crash()
+            status = await both.inspect()
+            assert status.topics[0].differences == differences
+            assert f"Differences:\n  {expected[0]}" in report.render(status.to_json())
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("metadata_bytes", ["4096", "600"])
+def test_a_promotion_prints_more_differences_than_its_checkpoint_holds(tmp_path, capsys, metadata_bytes):
+    async def scenario():
+        async with (
+            site(tmp_path, "source") as source,
+            site(
+                tmp_path, "target", source.made.machines.network, offset_metadata_max_bytes=metadata_bytes
+            ) as target,
+        ):
+            both = Pair(source, target)
+            await source.create(ORDERS)
+            await both.start()
+            await both.copied(0)
+            await both.kill()
+            for number in range(30):
+                await target.commit(f"shop.{number}", ORDERS, 0)
+            await commands._wait(both.new_copier(FORCE), {ORDERS}, None)
+            assert capsys.readouterr().err.count("has offsets only in the target") == 30
+            (topic,) = (await eventually(both.inspect, lambda status: status.promoted)).topics
+            assert 0 < topic.omitted_differences == 30 - len(topic.differences)
+
+    run(scenario())
