@@ -140,8 +140,14 @@ def check_late_writes(world: World, topic: TopicStatus) -> Iterator[Finding]:
 # -- records -----------------------------------------------------------------------------------------------------------
 
 
+def has_time_retention(world: World, key: TopicPartition) -> bool:
+    """Return whether each cluster deletes old records of a partition by itself."""
+    return key[0] == TIERED and _setting(world, TIERED, "retention.ms") >= 0
+
+
 def _has_retention(world: World, key: TopicPartition) -> bool:
-    return key[0] == TIERED and (world.deleted_below > 0 or _setting(world, TIERED, "retention.ms") >= 0)
+    is_deleted = world.deleted_below > 0 if key[0] == TIERED else world.observer.source_starts[key] > 0
+    return is_deleted or has_time_retention(world, key)
 
 
 def _values(records: Iterable[Record]) -> dict[bytes | None, Record]:
@@ -182,9 +188,7 @@ def check_records(
     elif committed and end == len(history.entries) and _values(found) != _values(expected):
         # Before the end, the source's compaction may have removed a value because of a record that is not copied.
         yield "wrong value", f"{where}: {_values(found)} instead of {_values(expected)}"
-    if consumed.log_start > observer.source_starts[key] and not (
-        key[0] == TIERED and _setting(world, TIERED, "retention.ms") >= 0
-    ):
+    if consumed.log_start > observer.source_starts[key] and not has_time_retention(world, key):
         yield "record missing", f"{where}: the log starts at {consumed.log_start}"
 
 

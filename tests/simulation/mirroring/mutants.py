@@ -8,14 +8,14 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from tests.simulation.mirroring.clients import GROUP
-from tests.simulation.mirroring.schedule import MirrorSchedule, mirror_schedule
+from tests.simulation.mirroring.schedule import READER, MirrorSchedule, mirror_schedule
 from tests.simulation.mutant import Patch, step
 
 from strandline_broker.log import mirrored
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, set_crc
-from strandline_cli.mirror import calls, progress, rules
+from strandline_cli.mirror import calls, differences, offsets, progress, rules
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.status import Problem, Reason
 
@@ -148,4 +148,24 @@ MIRROR_MUTANTS = {
     ),
     "groups-not-copied": MirrorMutant("group behind", lambda: [(Groups, "copy", _copy_no_groups)], _QUIET),
     "group-too-far": MirrorMutant("group ahead", _wrap(calls, "commit_offsets", _commit_too_far), _QUIET),
+    "purge-not-followed": MirrorMutant(
+        "purged records kept",
+        lambda: [(offsets, "_wanted_start", lambda _: 0), (differences.Logs, "purged", range(0))],
+        mirror_schedule(0, step(7, "change-last", purge=0.5)),
+    ),
+    "deleted-group-not-named": MirrorMutant(
+        "difference not named",
+        _returns(differences, "of_group", None),
+        mirror_schedule(0, step(7, "change-last", offset=None)),
+    ),
+    "removed-setting-not-named": MirrorMutant(
+        "difference not named",
+        _returns(differences, "of_settings", ()),
+        mirror_schedule(0, _LONG_STOP, step(5, "change", setting="segment.ms", value=None)),
+    ),
+    "revoked-acl-not-named": MirrorMutant(
+        "difference not named",
+        _returns(differences, "of_acls", ()),
+        replace(mirror_schedule(0, step(7, "change-last", principal=READER, permission=None)), acls=True),
+    ),
 }

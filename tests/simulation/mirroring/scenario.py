@@ -2,7 +2,8 @@
 
 1. The source's clients write while the steps execute. The target's batches and the copiers' status are checked meanwhile.
 2. The faults and the clients end. Every partition must catch up, or stall for a true reason.
-3. A guarded promotion must promote exactly the topics that are not stalled. A forced one promotes the rest.
+3. A guarded promotion must promote exactly the topics that are not stalled. A forced one promotes the rest. Each
+   must name the differences between the clusters.
 4. Producers write to the target. Consumers must find their records after the copied ones, under both isolation levels.
 """
 
@@ -12,7 +13,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from tests.simulation.mirroring import checks, clients
+from tests.simulation.mirroring import checks, clients, differences
+from tests.simulation.mirroring.changes import Administrator
 from tests.simulation.mirroring.history import OWN
 from tests.simulation.mirroring.schedule import TIERED
 from tests.simulation.mirroring.world import TOPICS, World
@@ -53,6 +55,7 @@ class MirrorScenario:
             if await self._catch_up() and await self._promote():
                 watcher.cancel()
                 async with asyncio.timeout(2 * WITHIN_S):
+                    await self._compare_clusters()
                     await self._use_target(world.target.client("consumer"))
                 world.target.probes.compare_all()
             for task in (watcher, *world.writers):
@@ -145,6 +148,8 @@ class MirrorScenario:
             yield from (("stuck", text) for text in waiting)
             if not waiting and not world.source.is_lost and not self._is_forced:
                 yield from checks.check_caught_up(world, self._status)
+                if world.spec.acls and self._status.acls is None:
+                    yield "not copied", f"ACLs: {self._status}"
                 if not world.spec.promote:
                     yield from checks.check_group_offset(world, self._group_offset, must_be_current=True)
 
@@ -186,6 +191,14 @@ class MirrorScenario:
                 if topic is None or not (topic.state is TopicState.PROMOTED or (or_stalled and is_stalled)):
                     yield "not promoted", f"{name}: {topic or self._status}"
 
+        if not world.spec.promote:
+            for details in world.last_changes:
+                await world.change(details)
+            if not await self._until(
+                lambda: [("stuck", "a change") for task in world.writers if not task.done()]
+            ):
+                return False
+            await asyncio.sleep(2 * differences.PROPAGATION_S)
         if not self._is_forced:
             await world.promote({"force": False})
             await asyncio.sleep(2 * _POLL_S)
@@ -211,6 +224,14 @@ class MirrorScenario:
                 self._journal.count("late source writes reported", is_reported)
                 self._report(checks.check_promotion(world, topic))
         return is_true
+
+    async def _compare_clusters(self) -> None:
+        world = self._world
+        theirs = None if world.source.is_lost else await world.administrator.read_facts()
+        ours = await Administrator(world.target).read_facts()
+        for topic in self._status.topics:
+            if topic.state is TopicState.PROMOTED:
+                self._report(differences.check_differences(world, topic, theirs, ours))
 
     async def _use_target(self, client: SimClient) -> None:
         """Write one transaction as a producer whose id the source has also used, and then read everything."""

@@ -7,7 +7,7 @@ The details of a step name the `side` that it acts on.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan
@@ -18,11 +18,16 @@ TIERED, COMPACTED, UNCLEAN = "t", "c", "u"
 FIRST_STEP_S, LAST_STEP_S, WRITES_END_S = 1.5, 7.5, 9.0
 REPLICAS = 2
 LONG_TOMBSTONES_MS = 3_600_000
+SETTINGS = {"segment.ms": "7200000", "min.compaction.lag.ms": "5"}
+"""Settings of the tiered topic that steps change. The copier copies the first only while the topic sets it."""
+READER = "User:reader"
 COUNTS = (
     "batches copied", "gaps copied", "aborted records hidden", "records compared", "records read from the bucket",
     "group offsets compared", "statuses checked", "stalled by a changed source", "stalled by retention",
     "stalled by tombstones", "targets restored", "guarded promotions", "blocked promotions", "forced promotions",
     "transactions aborted by a promotion", "records written after a promotion", "late source writes reported",
+    "facts compared", "differences in records", "differences in partitions", "differences in settings",
+    "differences in groups", "differences in ACLs", "differences in parts that were not compared",
 )  # fmt: skip
 """The counts that show what the schedules have exercised."""
 
@@ -30,6 +35,9 @@ COUNTS = (
 @dataclass(frozen=True)
 class MirrorSchedule(Schedule):
     """`topics` are those of the source."""
+
+    acls: bool = False
+    """Whether both clusters have authorization, and the mirror copies ACLs."""
 
     def brokers(self, side: str) -> int:
         """Return the size of a cluster. It has a spare broker only if a step moves a replica, which saves CPU time."""
@@ -41,7 +49,7 @@ def source_topics(
     *, retention_ms: int = -1, tombstones_ms: int = LONG_TOMBSTONES_MS
 ) -> tuple[TopicPlan, ...]:
     """Return the source's topics. The copier gives the target the same retention and segment sizes."""
-    tiered = {"internal.segment.bytes": "900", "retention.ms": str(retention_ms)}
+    tiered = {"internal.segment.bytes": "900", "retention.ms": str(retention_ms), **SETTINGS}
     compacted = {
         "cleanup.policy": "compact",
         "internal.segment.bytes": "600",
@@ -87,6 +95,18 @@ def _draw_fault(rng: random.Random) -> tuple[str, dict[str, Any]]:
     return kind, details
 
 
+def _draw_change(rng: random.Random, *, acls: bool) -> dict[str, Any]:
+    """Draw a removal or a reset in the source. None deletes a setting, an offset or a principal's ACLs."""
+    changes: list[dict[str, Any]] = [
+        {"purge": round(rng.uniform(0.2, 1), 2)},
+        {"setting": rng.choice(sorted(SETTINGS)), "value": rng.choice((None, None, "3600000"))},
+        {"offset": rng.choice((None, None, 0, 5000))},
+    ]
+    if acls:
+        changes += [{"principal": READER, "permission": None}, {"principal": "User:*", "permission": "Deny"}]
+    return rng.choice(changes)
+
+
 def draw_mirrors(seed: int) -> MirrorSchedule:
     """Draw the faults, and sometimes a late first copier, a restore of the target, or an early promotion."""
     rng = random.Random(f"mirrors {seed}")
@@ -107,10 +127,15 @@ def draw_mirrors(seed: int) -> MirrorSchedule:
         steps.append(Step(at + 1, "promote", {"force": True}))
         if rng.random() < 0.6:
             steps.append(Step(at, "lose-source", {}))
-    return mirror_schedule(
+    # A promotion that is requested before the ACLs are copied would wait for a user.
+    acls = not any(step.kind == "promote" for step in steps) and rng.random() < 0.6
+    kinds = ["change"] * rng.randint(1, 3) + ["change-last"] * rng.randint(0, 3)
+    steps += [Step(between(FIRST_STEP_S, LAST_STEP_S), kind, _draw_change(rng, acls=acls)) for kind in kinds]
+    schedule = mirror_schedule(
         seed,
         *steps,
         flush=rng.choice(("Fsync", "Replicated")),
         retention_ms=rng.choice((-1, -1, 2_500)),
         tombstones_ms=rng.choice((LONG_TOMBSTONES_MS, 1_500)),
     )
+    return replace(schedule, acls=acls)

@@ -73,11 +73,13 @@ class Site:
         self.faults = Faults(cluster, Admin(self.client("admin")), self.probes, [])
         self.is_lost = False
 
-    async def start(self, flush: str, lost: Site | None = None) -> None:
+    async def start(self, flush: str, lost: Site | None = None, *, acls: bool = False) -> None:
         """Start a new cluster, or restore the `lost` one from its bucket."""
         cluster = self.cluster
         cluster.broker_settings |= {"flush": flush, **_BROKER_SETTINGS}
         await cluster.create(len(cluster.nodes), _CLUSTER_CONFIG, flush=flush)
+        if acls:
+            await cluster.set_spec("authorization", {"type": "simple", "superUsers": ["User:ANONYMOUS"]})
         if lost is not None:
             self.bucket.objects.update(lost.bucket.objects)
             await cluster.set_spec("bootstrap", {"fromBucket": "IfPresent"})

@@ -10,8 +10,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.mirroring import clients
+from tests.simulation.mirroring.changes import BATCH_GROUP, Administrator, Fact
 from tests.simulation.mirroring.history import Observer
-from tests.simulation.mirroring.schedule import COMPACTED, REPLICAS, SOURCE, TARGET, TIERED, UNCLEAN
+from tests.simulation.mirroring.schedule import COMPACTED, READER, REPLICAS, SOURCE, TARGET, TIERED, UNCLEAN
 from tests.simulation.mirroring.sites import CopierHost, Site
 
 from strandline_broker.replica.partition import Partition
@@ -39,7 +40,11 @@ class World:
         self._rng = random.Random(f"world {schedule.seed}")
         self.source, self.target = self._new_site(SOURCE), self._new_site(TARGET)
         self.observer = Observer(journal)
-        self.spec = MirrorSpec(topics=(Selector("", is_prefix=True),), groups=(Selector(clients.GROUP),))
+        groups = Selector(clients.GROUP), Selector(BATCH_GROUP, is_prefix=True)
+        self.spec = MirrorSpec((Selector("", is_prefix=True),), groups, schedule.acls)
+        self.administrator = Administrator(self.source)
+        self.last_changes: list[Details] = []
+        """Changes of the source that wait until the copy has caught up, and directly precede the last promotion."""
         self.copiers = [
             CopierHost(f"copier-{n}", self.site, random.Random(self._rng.random())) for n in range(2)
         ]
@@ -79,6 +84,8 @@ class World:
         def observed_raise_start(partition: Partition, offset: int) -> None:
             if self.source.is_running_here():
                 key = (partition.topic, partition.index)
+                if partition.is_leader and offset > partition.log_start_offset:
+                    self._note_change(Fact(key[0], "start", f"{key[0]}-{key[1]}"))
                 observer.source_starts[key] = max(observer.source_starts[key], offset)
             raise_start(partition, offset)
 
@@ -87,11 +94,14 @@ class World:
             (Partition, "raise_log_start", observed_raise_start),
         ]
 
+    def _note_change(self, fact: Fact) -> None:
+        self.administrator.changed_at[fact] = self.loop.time()
+
     async def start(self) -> None:
         """Start both clusters and the source's clients."""
         source = self.source
         for site in (source, self.target):
-            await site.start(self.schedule.flush)
+            await site.start(self.schedule.flush, acls=self.schedule.acls)
         for topic in self.schedule.topics:
             await self._create_topic(topic)
         both = (TIERED, COMPACTED)
@@ -104,6 +114,9 @@ class World:
         ):
             client = source.client(name)
             self.writers.append(client.process.spawn(work(client)))
+        await self.change({"offset": 2})
+        if self.schedule.acls:
+            await self.change({"principal": READER, "permission": "Allow"})
 
     async def _create_topic(self, topic: TopicPlan) -> None:
         cluster = self.source.cluster
@@ -123,6 +136,7 @@ class World:
             end = len(self.observer.current((TIERED, 0)).entries)
             self.commits.append(end // 2 if client.rng.random() < 0.15 else end)
             is_acknowledged = await clients.commit_offset(client, TIERED, self.commits[-1])
+            self._note_change(Fact(TIERED, "group", clients.GROUP))
 
     async def heal(self) -> None:
         """End all faults except the loss of the source, and leave one copier running."""
@@ -152,11 +166,23 @@ class World:
             "restore-target": self._restore_target,
             "lose-source": self._lose_source,
             "promote": self.promote,
+            "change": self.change,
         }
-        if kind in actions:
+        if kind == "change-last":
+            self.last_changes.append(details)
+        elif kind in actions:
             await actions[kind](details)
         elif self._restoring is None or self._restoring.done() or details["side"] == SOURCE:
-            await self.site(details["side"]).faults.actions[kind](details)
+            try:
+                await self.site(details["side"]).faults.actions[kind](details)
+            finally:
+                if kind == "add-partitions":
+                    self._note_change(Fact(TIERED, "partitions"))
+
+    async def change(self, details: Details) -> None:
+        """Start a removal or a reset in the source. Like the writers, it continues until it has succeeded."""
+        if not self.source.is_lost:
+            self.writers.append(self.administrator.process.spawn(self.administrator.apply(details)))
 
     async def _start_copier(self, _: Details) -> None:
         self._has_copier = True
@@ -250,7 +276,9 @@ class World:
         self.is_restored = True
         self.observer.lose_target()
         self.journal.count("targets restored")
-        self._restoring = self.loop.create_task(self.target.start(self.schedule.flush, lost))
+        self._restoring = self.loop.create_task(
+            self.target.start(self.schedule.flush, lost, acls=self.schedule.acls)
+        )
 
     async def _lose_source(self, _: Details) -> None:
         self.source.lose()
