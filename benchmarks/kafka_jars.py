@@ -26,20 +26,20 @@ class KafkaUnavailableError(Exception):
     """Apache Kafka cannot run on this machine. The message gives the reason for skipping it."""
 
 
-def ensure_jars(pom: Path = TOOLS) -> Path:
+def ensure_jars(pom: Path = TOOLS, version: str = KAFKA_VERSION) -> Path:
     """Return the directory with all jars of a pom. The first call downloads them with Maven.
 
     Raises KafkaUnavailableError if a suitable Java or Maven is missing, or if Maven fails.
     """
     _require_java()
-    jars = REPOSITORY / ".cache" / f"{pom.parent.name}-{KAFKA_VERSION}"
+    jars = REPOSITORY / ".cache" / f"{pom.parent.name}-{version}"
     jars.parent.mkdir(exist_ok=True)
     with (jars.parent / "maven.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run in several processes
-        return _fetch_jars(pom, jars)
+        return _fetch_jars(pom, jars, version)
 
 
-def _fetch_jars(pom: Path, jars: Path) -> Path:
+def _fetch_jars(pom: Path, jars: Path, version: str) -> Path:
     wanted = pom.read_text()
     complete = (
         jars / "complete"
@@ -61,7 +61,7 @@ def _fetch_jars(pom: Path, jars: Path) -> Path:
         "-B",
         "-f",
         str(pom),
-        f"-Dkafka.version={KAFKA_VERSION}",
+        f"-Dkafka.version={version}",
         "dependency:copy-dependencies",
         f"-DoutputDirectory={jars}",
         "-DincludeScope=runtime",
@@ -108,10 +108,15 @@ def compile_program(source: Path, pom: Path = TOOLS) -> None:
 
 
 def java_command(
-    main_class: str, arguments: Sequence[str], *, jvm: Sequence[str] = ("-Xmx256M",), pom: Path = TOOLS
+    main_class: str,
+    arguments: Sequence[str],
+    *,
+    jvm: Sequence[str] = ("-Xmx256M",),
+    pom: Path = TOOLS,
+    version: str = KAFKA_VERSION,
 ) -> list[str]:
     """Return a command line for a class in the jars or beside them; the default heap is that of Kafka's tool scripts."""
-    jars = ensure_jars(pom)
+    jars = ensure_jars(pom, version)
 
     return [
         "java",

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from benchmarks.kafka_jars import TOOLS, KafkaUnavailableError, compile_program, java_command
+from benchmarks.kafka_jars import KAFKA_VERSION, TOOLS, KafkaUnavailableError, compile_program, java_command
 from tests.harness.kafka_tools import JVM_OPTIONS
 
 LIBRARIES = Path(__file__).parent / "programs" / "pom.xml"
@@ -34,6 +34,7 @@ class JavaProgram:
         settings: Mapping[str, str],
         *arguments: str,
         pom: Path = LIBRARIES,
+        version: str = KAFKA_VERSION,
     ) -> None:
         self._output = folder / "output.txt"
         file = folder / "program.properties"
@@ -47,6 +48,7 @@ class JavaProgram:
                 [str(file), *arguments],
                 jvm=("-Xmx512M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"),
                 pom=pom,
+                version=version,
             )
         except KafkaUnavailableError as missing:
             pytest.skip(str(missing))
@@ -73,6 +75,12 @@ class JavaProgram:
         self.check()
         assert self._process is not None
         self._process.kill()
+        self._process.wait()
+
+    def stop(self) -> None:
+        """Stop the program with SIGTERM, and wait until it has exited."""
+        assert self._process is not None
+        self._process.terminate()
         self._process.wait()
 
     def check(self) -> None:

@@ -17,11 +17,12 @@ from contextlib import closing
 
 import pytest
 from benchmarks.kafka_jars import KafkaUnavailableError
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, ShareConsumer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from tests.foreign.cluster import show
 from tests.foreign.integrations import SecuredCluster, wait_while_running
 from tests.foreign.java_programs import JavaProgram
+from tests.foreign.reading import read
 from tests.foreign.secured_kafka import SecuredKafkaCluster
 from tests.harness import pages
 from tests.harness.commands import PROGRAM, invoke, strandline
@@ -179,31 +180,6 @@ class Copier:
             ),
             self.log.read_text,
         )
-
-
-def read(bootstrap: str, topic: str, isolation: str = "read_committed") -> list[tuple]:
-    """Return every field of every record, ordered by partition and offset."""
-    settings = {
-        "bootstrap.servers": bootstrap,
-        "group.id": "reader",
-        "isolation.level": isolation,
-        "log_level": 2,
-    }
-    found = []
-    with closing(
-        Consumer(settings | {"enable.partition.eof": True, "enable.auto.commit": False, "check.crcs": True})
-    ) as consumer:
-        remaining = set(consumer.list_topics(topic, HANG_TIMEOUT_S).topics[topic].partitions)
-        consumer.assign([TopicPartition(topic, index, -2) for index in remaining])
-        while remaining:
-            record = consumer.poll(HANG_TIMEOUT_S)
-            if record.error() and record.error().code() == KafkaError._PARTITION_EOF:
-                remaining.discard(record.partition())
-                continue
-            assert not record.error(), record.error()
-            fields = record.key(), record.value(), record.headers(), record.timestamp()
-            found.append((record.partition(), record.offset(), *fields))
-    return sorted(found, key=lambda record: record[:2])
 
 
 def last_per_key(records: list[tuple]) -> dict:
