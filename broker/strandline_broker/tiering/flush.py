@@ -106,6 +106,17 @@ class FlushService:
 
     async def run(self) -> None:
         """Serve flush requests until cancelled."""
+        try:
+            await self._serve()
+        finally:
+            self._end_progress()
+
+    def _end_progress(self) -> None:
+        if self._progress is not None:
+            self._progress.close()
+        self._progress, self._current_for = None, ("", "")
+
+    async def _serve(self) -> None:
         while True:
             await self._view.wait_until(lambda _: self._has_work())
             try:
@@ -141,7 +152,7 @@ class FlushService:
         elif flush.phase == FlushPhase.RECORDING:
             await self._record(flush)
         else:
-            self._progress, self._current_for = None, ("", "")
+            self._end_progress()
             self._duties.clear()
             self._keeper.record.duties.clear()
             await self._report_later_write(flush)
@@ -185,6 +196,7 @@ class FlushService:
     async def _flush_partitions(self, flush: FlushState) -> None:
         """Advance and report this broker's partitions. The writer of the cluster record also tries to end the phase."""
         if self._progress is None or self._current_for[0] != flush.id:
+            self._end_progress()
             self._progress = FlushProgress(self._replicas, self._tiering, self._keeper, self._clock)
         is_writer = self._keeper.record.epoch is not None
         if self._current_for != (flush.id, flush.phase) or (is_writer and not self._has_listed):

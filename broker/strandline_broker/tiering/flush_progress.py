@@ -3,22 +3,31 @@
 The archivers, `OffsetSnapshots` and `TopicRecorder` do all the writing. This module fixes a target for each partition,
 rolls segments, and checks whether the bucket has reached the target. Every check is level-triggered, so a new leader
 starts from scratch and needs nothing from its predecessor.
+
+An object may have vanished since its upload, such as through a lifecycle rule. Each flush therefore lists the objects of
+every partition and reads the broker's snapshots and topic manifests, and waits for the repair of what is missing.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica.partition import Marker, Recovery
+from strandline_broker.tiering.scrub import BucketScrub
 from strandline_cluster.flush import FlushReport, describe, uploads_records
 from strandline_cluster.internal_topics import SNAPSHOT_TOPICS
 from strandline_tiered.flush_digest import combine, format_digest, partition_digest
+from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.protocol import ArchiverPhase
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
@@ -28,10 +37,15 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_cluster.flush import Duties, Duty, FlushState
 
+logger = logging.getLogger(__name__)
+
 MAX_REPORTED_PROBLEMS = 5
 _SLICE_S = 0.002
+_CHECKS_AT_ONCE = 16
+_RETRY_S = 1.0
 _NOT_STARTED = "the leader has not started to upload"
 _BUCKET_FAILS = "requests to the bucket are failing"
+_UNCHECKED = "the objects in the bucket cannot be verified"
 
 
 class _Waiting(NamedTuple):
@@ -48,6 +62,29 @@ class _Flushed(NamedTuple):
 
 
 @dataclass(slots=True)
+class _Check:
+    """A check that stored objects still exist. It is repeated until it has reached a result."""
+
+    is_done: bool = False
+    has_failed: bool = False
+
+    async def run(self, attempt: Callable[[], Awaitable[bool]], slots: asyncio.Semaphore) -> None:
+        """Call `attempt` until it returns True."""
+        while True:
+            async with slots:
+                self.is_done = await attempt()
+            if self.is_done:
+                return
+            await asyncio.sleep(_RETRY_S)
+            self.has_failed = True
+
+    @property
+    def problem(self) -> str:
+        """Why an unfinished check has no result, or an empty string during its first attempt."""
+        return _UNCHECKED if self.has_failed else ""
+
+
+@dataclass(slots=True)
 class _Target:
     """The data that the `owner`, an archiver or a group slot, must upload for this flush.
 
@@ -60,10 +97,11 @@ class _Target:
     markers_end: int | None = None
     changes: int | None = None
     digest: int | None = None
+    listing: _Check | None = None
 
 
 class FlushProgress:
-    """One broker's part of one flush."""
+    """One broker's part of one flush. The owner calls `close` when the flush has ended or is superseded."""
 
     def __init__(
         self, replicas: ReplicaManager, tiering: Tiering, keeper: BucketKeeper, clock: Clock
@@ -73,9 +111,35 @@ class FlushProgress:
         self._keeper = keeper
         self._clock = clock
         self._targets: dict[TopicIdPartition, _Target] = {}
+        self._slots = asyncio.Semaphore(_CHECKS_AT_ONCE)
+        self._tasks: list[asyncio.Task[None]] = []
+        self._metadata = self._start_check(self._verify_metadata)
+
+    def close(self) -> None:
+        """Cancel the unfinished checks."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _start_check(self, attempt: Callable[[], Awaitable[bool]]) -> _Check:
+        check = _Check()
+        self._tasks.append(asyncio.create_task(check.run(attempt, self._slots)))
+        return check
+
+    async def _verify_metadata(self) -> bool:
+        try:
+            await self._keeper.snapshots.verify()
+            await self._keeper.topics.verify()
+        except ObjectStoreError as error:
+            logger.info("the flush cannot verify the snapshots and topic manifests, retrying: %s", error)
+            return False
+        return True
 
     async def advance(self, flush: FlushState, assigned: Duties) -> FlushReport:
         """Advance every partition as far as possible, without waiting for the bucket, and return the report."""
+        for task in self._tasks:
+            if task.done():
+                task.result()  # raises an unexpected error
+        self._tasks = [task for task in self._tasks if not task.done()]
         flushed: list[_Flushed] = []
         blocked: dict[str, list[tuple[str, int]]] = {}
         slice_end = self._clock.monotonic() + _SLICE_S
@@ -115,6 +179,8 @@ class FlushProgress:
             return result
         if duty.partition == 0 and not self._keeper.topics.is_current(part):
             return _Waiting(_BUCKET_FAILS if self._keeper.topics.is_failing(part.topic_id) else "")
+        if duty.partition == 0 and not self._metadata.is_done:
+            return _Waiting(self._metadata.problem)
         # A restore omits deleted topics, and their purge must not change the digest.
         return _Flushed() if part.deleting else result
 
@@ -130,7 +196,7 @@ class FlushProgress:
     def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
         """Roll the active segment, and check whether a confirmed manifest has reached the target."""
         archiver = self._tiering.archiver(key)
-        if archiver is None or not archiver.belongs_to(partition):
+        if archiver is None or archiver.has_ended or not archiver.belongs_to(partition):
             return _Waiting(_NOT_STARTED)
         if partition.recovery is Recovery.LOG or not archiver.copies:
             return _Waiting(archiver_problem(archiver))
@@ -153,6 +219,12 @@ class FlushProgress:
                 problem = archiver_problem(archiver) or commit_problem(partition, log.active.base_offset)
                 return _Waiting(problem)
             target.digest = partition_digest(*key, uploaded_end)
+            if uploaded_end:
+                target.listing = self._start_check(partial(_check_objects, archiver))
+        if archiver.repair.damage:
+            return _Waiting(archiver_problem(archiver))
+        if target.listing is not None and not target.listing.is_done:
+            return _Waiting(archiver_problem(archiver) or target.listing.problem)
         return _Flushed(target.digest, changed=log.end_offset != target.end)
 
     # -- group offsets -------------------------------------------------------------------------------------------------
@@ -174,10 +246,13 @@ class FlushProgress:
                 return _Waiting()
             target.changes = slot.machine.offset_changes
         if target.digest is None:
-            target.digest = snapshots.saved_digest(slot, target.changes)
-        if target.digest is None:
-            snapshots.expedite(slot)
-            return _Waiting(_BUCKET_FAILS if snapshots.is_failing(slot) else "")
+            digest = snapshots.saved_digest(slot, target.changes)
+            if digest is None:
+                snapshots.expedite(slot)
+                return _Waiting(_BUCKET_FAILS if snapshots.is_failing(slot) else "")
+            if not self._metadata.is_done:
+                return _Waiting(self._metadata.problem)
+            target.digest = digest
         changed = slot.machine.offset_changes != target.changes or _has_open_transaction(slot)
         return _Flushed(target.digest, changed)
 
@@ -190,6 +265,11 @@ def has_unflushed_writes(tiering: Tiering, keeper: BucketKeeper) -> bool:
         and archiver.partition.log.end_offset > manifest.upload_from
         for archiver in tiering
     )
+
+
+async def _check_objects(archiver: Archiver) -> bool:
+    """Return whether a listing has found the partition's missing objects, or the result is no longer needed."""
+    return archiver.has_ended or await BucketScrub(archiver, archiver.repair).check_listing()
 
 
 def _confirmed_end(archiver: Archiver, end: int) -> int | None:

@@ -2,7 +2,7 @@
 
 | check | when | what it reads |
 |---|---|---|
-| listing | at every scrub, after a failed read, and while objects are missing | the keys, the manifest and its pages |
+| listing | at each scrub and flush, after a failed read, while objects are missing | the keys, the manifest and its pages |
 | last check | before local retention deletes records | their objects, or only the footers if the store checked them |
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
 """
@@ -100,10 +100,16 @@ class BucketScrub:
     # -- listings ------------------------------------------------------------------------------------------------------
 
     async def _list(self) -> None:
+        await self.check_listing()
+
+    async def check_listing(self) -> bool:
+        """Pass the missing objects to the repair. Return whether the check was complete and the manifest is intact."""
         manifest = self._archiver.state.published
         event = await self._archiver.bucket.execute(ListAll())
-        if isinstance(event, Listed) and manifest is not None:
-            await self.examine(manifest, event)
+        if not isinstance(event, Listed) or manifest is None:
+            return False
+        is_superseded = RULES.shows_successor(event.names, self._archiver.leader_epoch)
+        return not is_superseded and bool((await self.examine(manifest, event)).names)
 
     async def examine(self, manifest: Manifest, listed: Listed) -> Listed:
         """Compare a manifest with a later listing, and return the listing for the protocol's scrub.

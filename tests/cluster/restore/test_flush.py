@@ -17,6 +17,7 @@ from tests.harness.trio import TOPIC, patch_spec, trio
 from tests.harness.txn.cluster import FIRST, Producer, leader_of, request
 
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
+from strandline_broker.log.retention import delete_oldest
 from strandline_broker.server import registration
 from strandline_broker.tiering import cluster_recorder
 from strandline_broker.wire.apis import ApiKey
@@ -42,6 +43,7 @@ from strandline_operator.kopf_app.deletion import (
     wait_for_deletion_mark,
 )
 from strandline_tiered.flush_digest import contents_digest
+from strandline_tiered.keys import ManifestName, OffsetsName, SegmentName, TopicManifestName, parse_key
 from strandline_tiered.newest_objects import load_newest_record
 from strandline_tiered.offsets_snapshot import TopicPartition
 from strandline_tiered.restore import read_cluster
@@ -150,6 +152,49 @@ def test_a_flush_uploads_the_tail_and_its_digest_reveals_later_writes(tmp_path):
             assert (await cluster.flush("two")).is_complete
             assert await cluster.end() == 4
             assert flush.contents != await cluster.digest() == (await cluster.record()).flush.contents
+
+    run(test())
+
+
+@pytest.mark.parametrize("kind", [SegmentName, ManifestName, TopicManifestName, OffsetsName])
+def test_a_flush_replaces_objects_that_have_vanished_since_their_upload(tmp_path, kind):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await write(cluster.three, 0, 3)
+            producer = await Producer(cluster.three).init()
+            await producer.commit_offset(await coordinator(cluster.three), "g", TOPIC, 2)
+            await producer.end()
+            await cluster.flush()
+            objects, digest = cluster.memory.objects, await cluster.digest()
+            await asyncio.sleep(10)
+
+            def stored():
+                return [
+                    key for key in objects if (parsed := parse_key(key)) and isinstance(parsed.name, kind)
+                ]
+
+            assert stored()
+            for key in stored():
+                del objects[key]
+            assert (await cluster.flush("two")).is_complete
+            assert stored()
+            assert await cluster.digest() == digest
+
+    run(test())
+
+
+def test_a_flush_does_not_complete_while_offloaded_records_are_missing(tmp_path):
+    async def test():
+        async with flushing(tmp_path, replicas=1) as cluster:
+            await write(cluster.three, 0, 3)
+            await cluster.flush()
+            delete_oldest(cluster.three.leader().replicas.find(TOPIC, 0).log, 1)
+            await asyncio.sleep(10)
+            (key,) = (key for key in cluster.memory.objects if key.endswith(".seg"))
+            del cluster.memory.objects[key]
+            status = await cluster.flush("two", timeout_s=15)
+            assert not status.is_complete
+            assert "objects are missing from the bucket" in str(status)
 
     run(test())
 
