@@ -1,6 +1,7 @@
 """Finds the record batches that a share fetch delivers, in the local log or in the bucket.
 
-The leader must know which offsets it locks, so it reads the header of each batch. It never reads records. Transaction
+The leader must know which offsets it locks, so it reads the header of each batch. It also verifies the checksum, because a
+client rejects a damaged batch, which would archive its records before their repair. It never decodes records. Transaction
 markers, empty batches and, with `read_committed`, aborted batches are left out of the response.
 """
 
@@ -42,8 +43,6 @@ MAX_BATCHES: Final = 20_000
 """Most batches that one fetch examines in one partition. A read from the bucket has fewer."""
 REMOTE_READ_BYTES: Final = 1 << 20
 _CHUNK_BYTES: Final = 16 << 10
-_SMALL_BATCH_BYTES: Final = 2 << 10
-"""After a batch up to this size, the next read covers many headers. After a larger batch it covers one."""
 _ABORTED_LOOKAHEAD: Final = 10_000
 """Number of offsets that one lookup of aborted transactions covers."""
 # Base offset, length, magic, attributes, last offset delta, producer id and record count.
@@ -87,10 +86,9 @@ def _scan(
     position, end_position = positions
     chunk: bytes | memoryview = b""
     chunk_start = chunk_end = position
-    size = _SMALL_BATCH_BYTES + 1
     while position < end_position:
         if position + HEADER_SIZE > chunk_end:
-            chunk = read(_CHUNK_BYTES if size <= _SMALL_BATCH_BYTES else HEADER_SIZE, position)
+            chunk = read(_CHUNK_BYTES, position)
             chunk_start, chunk_end = position, position + len(chunk)
             if len(chunk) < HEADER_SIZE:
                 raise CorruptBatch(name, position, "the data ends within a batch header")
@@ -101,6 +99,11 @@ def _scan(
         if base >= end_offset:
             yield end_offset, end_offset, position, 0, False
             return
+        if position + size > chunk_end:
+            chunk = read(max(size + HEADER_SIZE, _CHUNK_BYTES), position)
+            chunk_start, chunk_end = position, position + len(chunk)
+        if not crc_ok(memoryview(chunk)[position - chunk_start : position - chunk_start + size]):
+            raise CorruptBatch(name, position, f"wrong checksum of the batch at offset {base}")
         is_data = count > 0 and not flags & CONTROL_FLAG
         if is_data and aborted is not None and flags & TRANSACTIONAL_FLAG:
             is_data = not aborted.contains(producer_id, base)
@@ -115,13 +118,11 @@ def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int)
     """Raise CorruptBatch where damage would make a share partition archive records that were never delivered."""
     gaps_below = log.gaps_below
     for batch in batches:
-        base, end, position, size, is_data = batch
+        base, end, position, _, _ = batch
         if offset < base > gaps_below or any(
             damaged.start <= position < damaged.end for damaged in segment.damage
         ):
             raise CorruptBatch(segment.path, position, f"the batch at offset {offset} is damaged")
-        if size and not is_data and not crc_ok(memoryview(segment.file.pread(size, position))):
-            raise CorruptBatch(segment.path, position, f"wrong checksum of the batch at offset {base}")
         yield batch
         offset = end
 
@@ -262,6 +263,8 @@ class PartitionReader:
             segment = log.segments[index]
             if (position := segment.position_of(offset)) < segment.size:
                 return segment, position
+            if segment is not log.active and not log.may_end_early(segment):
+                raise CorruptBatch(segment.path, position, f"the file ends before offset {offset}")
         return None
 
     def _acquire_remote(

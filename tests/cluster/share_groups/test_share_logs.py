@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from tests.harness import tiered_trio
 from tests.harness.compacted_trio import table
+from tests.harness.damage import flip_in, repairs
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
@@ -33,6 +34,25 @@ async def at_leader(three, start_offset=None, **config):
     if config:
         await q.configure(**config)
     return q
+
+
+def test_a_damaged_batch_is_delivered_only_after_its_repair(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3)
+            await three.in_sync(3)
+            q = await at_leader(three, 0)
+            await q.produce(1)
+            await q.produce(1, value=b"<job>")
+            flip_in(three, q.broker.config.broker_id, b"<job>")
+            worker = await q.worker()
+            assert acquired(await worker.fetch()) == [(0, 0, 1)]
+            assert acquired(await worker.fetch()) == []
+            await asyncio.sleep(3)
+            assert repairs(q.broker)
+            assert acquired(await worker.fetch()) == [(1, 1, 1)]
+
+    run(scenario())
 
 
 def test_the_next_leader_continues_from_the_stored_state(tmp_path):
