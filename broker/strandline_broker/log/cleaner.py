@@ -22,22 +22,7 @@ begins and again when each replacement enters the log. `Log.compaction` records 
 
 **Swapping segments.** `Cleaning.steps` runs on the event loop and yields the blocking work (reading and writing records,
 syncing, removing files) to a worker thread. The log therefore changes only on the event loop, between two yields. Renames
-are steps of `Log.changes`, which orders them with a truncation. Each replacement goes through these steps:
-
-    | runs on | step | recovery after a crash |
-    |---------|------|------------------------|
-    | worker | write and sync `X.log.cleaned` and its indexes | removes the `.cleaned` files |
-    | `changes` | rename them to `.swap`, the log file last | undoes or completes the swap |
-    | worker | sync the directory | undoes or completes the swap |
-    | loop | add the segment to the log | undoes or completes the swap |
-    | `changes` | rename the old files to `.deleted` | completes the swap |
-    | worker | sync the directory, remove the `.deleted` files | completes the swap |
-    | `changes` | drop the `.swap` suffix | completes the swap |
-
-    To complete a swap, recovery removes all segments that start within the offset range of the `.swap` segment.
-
-A replacement ends at exactly the same offset as its last source, because the last batch is kept even if it is empty. The
-files alone therefore show which segments it replaces, and recovery finds no gap between segments.
+are steps of `Log.changes`, which orders them with a truncation. `swap.py` lists the steps of each replacement.
 
 A response that is sending from an old file keeps the file open. Truncating, resetting or closing the log aborts a cleaning,
 as does stopping the broker. Completed swaps remain, and the rest is discarded. Retention waits for a running cleaning, as
@@ -63,7 +48,7 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -81,9 +66,9 @@ from strandline_broker.log.cleaner_worker import (
     group_sources,
 )
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.log.names import CLEANED_SUFFIX, SWAP_SUFFIX
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.segment import Segment
+from strandline_broker.log.swap import SegmentSwap, Work, drive, remove_files
 from strandline_broker.problems import Kind, PartitionId
 from strandline_broker.seams.disk import DiskError
 
@@ -290,6 +275,7 @@ class LogCleaner:
             log.config.compact
             and not log.failed
             and not log.staged
+            and log.cleaning is None
             and self._logs.logs.get(key) is log
             and log not in self._uncleanable
             and self._retry_at_s.get(log, 0.0) <= self._clock.monotonic()
@@ -307,7 +293,7 @@ class LogCleaner:
                 log, self._build_job(best, limit), worker, self._removal_limit_of
             )
             sync_round = log.sync_round
-            outcome = await self._drive(cleaning)
+            outcome = await drive(cleaning.steps(), self._executor)
             await self._run_blocking(
                 lambda: self._logs.note_cleaned(key, log, outcome.end_offset, sync_round)
             )
@@ -354,23 +340,6 @@ class LogCleaner:
             high_watermark=self._high_watermark_of(log),
             removable_below=limit.offset,
         )
-
-    async def _drive(self, cleaning: Cleaning) -> CleaningResult:
-        """Run a cleaning, with its log changes on the event loop and its blocking work in the executor."""
-        steps = cleaning.steps()
-        try:
-            work = next(steps)
-            while True:
-                try:
-                    result = await self._run_blocking(work)
-                except Exception as error:  # noqa: BLE001 # rethrown inside the generator
-                    work = steps.throw(error)
-                else:
-                    work = steps.send(result)
-        except StopIteration as end:
-            return cast("CleaningResult", end.value)
-        finally:
-            steps.close()
 
     async def _run_blocking(self, work: Callable[[], object]) -> object:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
@@ -544,7 +513,6 @@ def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
     ]
 
 
-Work = Callable[[], Any]
 Steps = Generator[Work, Any, "CleaningResult"]
 
 
@@ -582,59 +550,18 @@ class CleaningResult:
             self.segments_after += len(group.sources)
 
 
-@dataclass(slots=True, eq=False)
-class Cleaning:
+@dataclass(eq=False)
+class Cleaning(SegmentSwap):
     """A cleaning in progress. `Log.cleaning` refers to it while it runs."""
 
-    log: Log
     job: Job
     worker: Worker
     removal_limit_of: Callable[[Log], RemovalLimit] = lambda _: NO_REMOVAL_LIMIT
-    aborted: bool = False
-    _pending: Segment | None = field(default=None, init=False)
-    """The segment whose `.swap` names may be durable although the log does not use it yet."""
 
     def abort(self) -> None:
-        """Stop this cleaning from changing the log. Call it on the event loop or on the thread that owns the log."""
-        self.aborted = True
+        """See `SegmentSwap.abort`."""
+        super().abort()
         self.worker.cancel()
-
-    def abort_for_change(self) -> None:
-        """Abort before existing records change, and ensure that crash recovery cannot complete a pending swap.
-
-        The caller syncs the directory as part of its change. Raises DiskError.
-        """
-        self.abort()
-        if self._pending is not None:
-            self._withdraw()
-
-    def _withdraw(self) -> None:
-        """Remove the pending replacement. The log file goes first, because recovery ignores indexes without it."""
-        segment, self._pending = self._pending, None
-        assert segment is not None
-        self.log.dirty_directories.add(self.log.directory)
-        segment.forget_files()
-        for path in reversed(segment.paths()):
-            self.log.changes.add(partial(self.log.disk.remove, path))
-
-    def _after_changes(self, *jobs: Callable[[], object]) -> Work:
-        """Return work that waits for the log's current steps, runs `jobs` and returns the result of the last one."""
-        changes, through = self.log.changes, self.log.changes.added
-
-        def work() -> object:
-            changes.run(through)
-            if changes.error is not None:
-                raise CleaningAborted from changes.error
-            return [job() for job in jobs][-1]
-
-        return work
-
-    def _is_aborted(self) -> bool:
-        return self.aborted or bool(self.log.failed)
-
-    def _raise_if_aborted(self) -> None:
-        if self._is_aborted():
-            raise CleaningAborted
 
     def _build(self) -> Mapped:
         """Build the offset map and record how far the log will be compacted. Blocks."""
@@ -651,28 +578,14 @@ class Cleaning:
             try:
                 log.compaction.prepare_cleaning(0, cleaned.removed_below, self._is_aborted)
             except OSError:
-                _remove_all(log, self._replacement(group).paths())
+                remove_files(log, self._replacement(group.base_offset).paths())
                 raise
         return cleaned
-
-    def _replacement(self, group: Group) -> Segment:
-        log = self.log
-        return Segment(
-            log.files,
-            log.directory,
-            group.base_offset,
-            log.config,
-            log.now_ms,
-            suffix=CLEANED_SUFFIX,
-            changes=log.changes,
-        )
 
     def steps(self) -> Steps:
         """Clean each group, yielding the blocking work. Raises CleaningAborted and any exception of that work."""
         log = self.log
-        assert log.cleaning is None, "one cleaning at a time"
-        log.cleaning = self
-        try:
+        with self._running():
             mapped: Mapped = yield self._after_changes(log.transaction_check(), self._build)
             self._raise_if_aborted()
             log.compaction.note_mapped(mapped.end_offset)
@@ -682,87 +595,36 @@ class Cleaning:
                 cleaned: Cleaned = yield _call(self._write, group)
                 outcome.add(group, cleaned)
                 if cleaned.changed:
-                    yield from self._swap(group, cleaned)
+                    yield from self._swap_group(group, cleaned)
             self._raise_if_aborted()
             return outcome
-        except Exception as error:
-            if self.aborted:
-                # The error is probably a side effect of the change that aborted the cleaning.
-                raise CleaningAborted from error
-            raise
-        finally:
-            log.cleaning = None
-            if self._pending is not None and not log.failed:
-                # The log stays in service, and later changes will no longer call `abort_for_change`.
-                try:
-                    self._withdraw()
-                except OSError as error:
-                    log.fail(f"cannot remove an aborted compaction's segment: {error}")
 
-    def _swap(self, group: Group, cleaned: Cleaned) -> Steps:
+    def _swap_group(self, group: Group, cleaned: Cleaned) -> Generator[Work, Any, None]:
         log = self.log
         old = [
             segment
             for segment in log.segments
             if group.base_offset <= segment.base_offset < group.next_offset
         ]
-        new = self._replacement(group)
+        new = self._replacement(group.base_offset)
         new.size = cleaned.size
         new.next_offset = group.next_offset
         if self.aborted or log.failed or [segment.path for segment in old] != [s.path for s in group.sources]:
-            yield lambda: _remove_all(log, new.paths())
+            yield lambda: remove_files(log, new.paths())
             raise CleaningAborted
-        new.created_ms = old[-1].created_ms
-        new.load_transactions()
-        self._pending = new
-        try:
-            new.change_suffix(SWAP_SUFFIX)
-            yield self._after_changes(partial(log.disk.sync_dir, log.directory))
-            # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
-            self._raise_if_aborted()
-            if cleaned.removed_below:
-                # A follower may have begun to copy, or a coordinator to load, since the job was created.
-                if cleaned.removed_below > self.removal_limit_of(log).offset:
-                    raise CleaningAborted
-                log.compaction.count_removal()
-            self._pending = None
-            index = log.segments.index(old[0])
-            log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])
-            retired_paths: list[str] = []
-            for segment in old:
-                log.changes.add(partial(_collect, segment.retire(), retired_paths))
-            yield self._after_changes(partial(_sync_and_remove, log, retired_paths))
-            # Truncation or deletion may have removed the new segment in the meantime.
-            if new in log.segments and not log.failed:
-                new.change_suffix("")
-                log.dirty_directories.add(log.directory)
-        except OSError as error:
-            # It is unknown which renames reached the disk. Recovery will complete or undo the swap.
-            if not log.failed:
-                log.fail(f"replacing segments failed: {error}")
-            raise
-        return CleaningResult(0)
+        yield from self._swap(old, new, partial(self._admit, cleaned))
+
+    def _admit(self, cleaned: Cleaned) -> None:
+        """Count the removal of tombstones and markers. Raises CleaningAborted if the limit no longer allows it."""
+        if cleaned.removed_below:
+            # A follower may have begun to copy, or a coordinator to load, since the job was created.
+            if cleaned.removed_below > self.removal_limit_of(self.log).offset:
+                raise CleaningAborted
+            self.log.compaction.count_removal()
 
 
 def _call(function: Callable[[Group], Cleaned], group: Group) -> Work:
     return lambda: function(group)
-
-
-def _collect(retire: Callable[[], list[str]], retired_paths: list[str]) -> None:
-    retired_paths.extend(retire())
-
-
-def _sync_and_remove(log: Log, retired_paths: list[str]) -> None:
-    log.disk.sync_dir(log.directory)
-    _remove_all(log, retired_paths)
-
-
-def _remove_all(log: Log, paths: list[str]) -> None:
-    for path in paths:
-        try:
-            log.disk.remove(path)
-        except OSError as error:
-            logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
 def run_inline(cleaning: Cleaning) -> CleaningResult:

@@ -124,6 +124,10 @@ class RecoveryPointKeeper(Protocol):
         """Record durably that everything from `offset` on must be checked after a crash. Blocks. Raises DiskError."""
         ...
 
+    def mark_dirty(self, log: Log) -> None:
+        """Record durably that the next cleaning must cover the whole log. Blocks. Raises DiskError."""
+        ...
+
     def write_failed(self, error: OSError) -> None:
         """Report that an append failed with a disk error."""
         ...
@@ -134,6 +138,9 @@ class DamageWatcher:
 
     def damage_suspected(self, log: Log, offset: int) -> None:
         """Verify the segment that contains `offset` soon."""
+
+    def read_again(self, log: Log, offset: int) -> None:
+        """Record that a consumer is sent the records from `offset` on, and may not be the first to get them."""
 
     def damage_changed(self, log: Log) -> None:
         """Handle a change of `Segment.damage` in one of the log's segments."""
@@ -170,6 +177,7 @@ class Log:
         "_companions",
         "_config",
         "_dirty_files",
+        "_furthest_consumed",
         "_in_flight",
         "_late_roll",
         "_needs_roll_check",
@@ -220,6 +228,7 @@ class Log:
         self.directory = directory
         self.keeper: RecoveryPointKeeper | None = None
         self.watcher = _NO_WATCHER
+        self._furthest_consumed = -1
         self.cleaning: RunningCleaning | None = None
         self.small_files_lock = threading.Lock()
         self.in_background: Callable[[Callable[[], None]], object] = lambda job: job()
@@ -434,6 +443,13 @@ class Log:
         """Have the segment that contains `offset` verified and repaired, because a reader has found it corrupt."""
         self.active.forget_shared_read()
         self.watcher.damage_suspected(self, offset)
+
+    def note_consumed(self, offset: int) -> None:
+        """Record that a consumer is sent the records from `offset` on. If it keeps needing them, they may be damaged."""
+        if offset > self._furthest_consumed:
+            self._furthest_consumed = offset
+        else:
+            self.watcher.read_again(self, offset)
 
     def fail(self, reason: str) -> None:
         """Take the log offline."""

@@ -817,6 +817,12 @@ class LogManager:
             if self.logs.get(key) is log and not log.failed and log.sync_round == sync_round:
                 self._set_cleaned(key, offset)
 
+    def mark_dirty(self, log: Log) -> None:
+        """Move the cleaner's checkpoint back to the log start (see `log.RecoveryPointKeeper`)."""
+        with self.checkpoint_lock:
+            for key in [key for key in self.cleaned if self.logs.get(key) is log]:
+                self._set_cleaned(key, log.start_offset)
+
     def _set_cleaned(self, key: TopicPartition, offset: int) -> None:
         """Record where the dirty part of a log begins. Raises DiskError."""
         self.cleaned[key] = offset

@@ -44,6 +44,8 @@ logger = logging.getLogger(__name__)
 
 _READ_BYTES: Final = 1 << 20
 _READ_TIMEOUT_S: Final = 10.0
+_BUCKET_TIMEOUT_S: Final = 60.0
+"""Long enough for the largest batch with the smallest cache, which fetches one chunk at a time."""
 _READ_WAIT_MS: Final = 2000
 """How long the other broker may wait for the records to be committed, or for its read from the bucket."""
 _CONSUMER: Final = -1
@@ -95,7 +97,7 @@ class Source:
     async def read(self, offset: int) -> list[bytes] | Missing:
         """Return the verified batches from `offset` on, as far as one read goes."""
         try:
-            async with asyncio.timeout(_READ_TIMEOUT_S):
+            async with asyncio.timeout(_READ_TIMEOUT_S if self.broker_id >= 0 else _BUCKET_TIMEOUT_S):
                 data = await (self._fetch(offset) if self.broker_id >= 0 else self._read_bucket(offset))
         except (RemoteCorrupt, NotRemote):
             return Missing.NO_COPY

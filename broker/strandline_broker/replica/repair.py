@@ -11,7 +11,8 @@ The first of these steps that applies is taken:
 | another replica or the bucket has the same batches | they are fetched, verified and written over the damaged bytes |
 | the leader's batch was never committed | the leader steps down and truncates its log |
 | the good copy has another size | the replica leaves the ISR and copies the log again |
-| the same, but there is no other replica | the records up to the end of the segment are left to the bucket |
+| the same, in the only in-sync replica of a compacted log | a prefix of the log is replaced from the bucket (`refill.py`) |
+| the same, in the only replica of another log | the records up to the end of the segment are left to the bucket |
 
 The first two never shorten a log, so replicas that are damaged in different places repair each other.
 """
@@ -30,6 +31,7 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.log import DamageWatcher
 from strandline_broker.log.retention import offload_through
+from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.verify import verify_range, verify_segment
 from strandline_broker.problems import Kind, Tier
@@ -42,6 +44,9 @@ from strandline_broker.replica.good_copies import (
     restored_header,
 )
 from strandline_broker.replica.isr_keeper import WRITE_TIMEOUT_S
+from strandline_broker.replica.refill import Refill
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
+from strandline_broker.replica.repeated_reads import RepeatedReads
 from strandline_broker.wire.batch import iter_batches
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.patches import patch_partitions
@@ -71,6 +76,8 @@ ATTEMPTS_UNTIL_LOST: Final = 4
 """A loss is reported after this many attempts in a row, because the other replicas may be repairing their copies."""
 RECHECK_S: Final = 10.0
 """A segment is verified on suspicion at most once in this time."""
+REFILL_RETRY_S: Final = 600.0
+"""The delay after a refill has failed for a lasting reason, because each attempt may download the whole log."""
 _MAX_SUSPECTED: Final = 1000
 
 
@@ -84,6 +91,9 @@ class _Attempts:
     """The number of consecutive attempts in which no source had a good copy."""
     partition_id: PartitionId | None = None
     """The partition for which a problem was reported."""
+    refill_at: float = 0.0
+    """The earliest time of the next refill."""
+    refill_problem: str = ""
 
 
 class Repairs(DamageWatcher):
@@ -113,6 +123,11 @@ class Repairs(DamageWatcher):
         self._suspected: dict[tuple[Log, int], float] = {}
         self._verified_at: dict[tuple[Log, int], float] = {}
         self._damaged: dict[Log, _Attempts] = {}
+        self._repeated_reads = RepeatedReads(executor, self._wake.set)
+
+    def read_again(self, log: Log, offset: int) -> None:
+        """See `DamageWatcher`."""
+        self._repeated_reads.note(log, offset)
 
     def damage_suspected(self, log: Log, offset: int) -> None:
         """See `DamageWatcher`."""
@@ -138,6 +153,7 @@ class Repairs(DamageWatcher):
         """Verify suspected segments and repair damaged logs until cancelled."""
         while True:
             self._wake.clear()
+            await self._repeated_reads.check_if_due()
             now = self._loop.time()
             self._verified_at = {key: at for key, at in self._verified_at.items() if now < at + RECHECK_S}
             for key in [key for key, due_at in self._suspected.items() if due_at <= now]:
@@ -150,6 +166,8 @@ class Repairs(DamageWatcher):
                     attempts.delay_s = min(2 * attempts.delay_s, RETRY_MAX_S)
                     await self._repair_log(log, attempts)
             due = [*self._suspected.values(), *(attempts.retry_at for attempts in self._damaged.values())]
+            if (check_at := self._repeated_reads.due_at) is not None:
+                due.append(check_at)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(min(due) + 0.001 if due else None):
                     await self._wake.wait()
@@ -226,7 +244,9 @@ class Repairs(DamageWatcher):
                 await self._patch(log, segment, damaged, batches, found.sources)
                 return
             if first == len(sources):
-                if any(source.broker_id >= 0 for source in sources):
+                if log.config.compact and sources[-1].broker_id < 0 and partition.isr_size == 1:
+                    await self._refill(partition, damaged, sources[-1], attempts)
+                elif any(source.broker_id >= 0 for source in sources):
                     await self._copy_again(partition, damaged, sources)
                 else:
                     await self._leave_to_bucket(partition, segment, damaged)
@@ -275,6 +295,28 @@ class Repairs(DamageWatcher):
             await log.wait_for_changes()
             if log.start_offset >= damaged.end_offset:
                 self.repaired(log, f"{damaged.records} by leaving them to the bucket")
+
+    async def _refill(
+        self, partition: Partition, damaged: DamagedRange, bucket: Source, attempts: _Attempts
+    ) -> None:
+        """Replace the beginning of a compacted log with the bucket's copy. Raises OSError, KafkaError."""
+        log, remote = partition.log, partition.tier.remote if partition.tier is not None else None
+        if remote is None or log.failed or self._loop.time() < attempts.refill_at:
+            return
+        replayed = [other.first_offset for segment, other in log.damage if segment.was_replayed]
+        try:
+            is_repaired = await Refill(log, remote, bucket, self._executor).run()
+        except (RemoteError, CorruptBatch, OSError) as error:
+            logger.warning("%r: cannot repair the log from the bucket: %s", partition, error)
+            attempts.refill_problem = str(error)
+            if isinstance(error, RemoteCorrupt | CorruptBatch | OSError):
+                attempts.refill_at = self._loop.time() + REFILL_RETRY_S
+            return
+        if is_repaired:
+            attempts.refill_problem = ""
+            self.repaired(log, f"{damaged.records} from {bucket.name}")
+            if replayed and not (log.staged or log.failed):
+                log.replay_producers(min(replayed), self._replicas.high_watermark_of(log))
 
     async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
         """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""
@@ -341,6 +383,8 @@ class Repairs(DamageWatcher):
                 next_step += (
                     ", which needs cleanup.policy=compact,delete and also deletes the intact keys there"
                 )
+        elif attempts.refill_problem:
+            cause += f", and the repair from the bucket has failed: {attempts.refill_problem}"
         if attempts.partition_id is None:
             logger.error("%r: %s", partition, cause)
         attempts.partition_id = _id_of(partition)

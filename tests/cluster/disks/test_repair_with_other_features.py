@@ -6,7 +6,7 @@ import pytest
 from tests.harness.damage import damage_reports, flip_in, losses, repairs, segment_with
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
-from tests.harness.raw_client import PRODUCE_V, produce
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, fetch, produce
 from tests.harness.tiered_trio import read_all, texts, tier, write
 from tests.harness.trio import TOPIC, states, trio
 from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, delete, read_committed
@@ -48,6 +48,24 @@ def test_a_transaction_keeps_its_outcome_if_recovery_replays_its_damaged_batch(t
                 await three.stop(other)
             assert three.leader() is broker
             assert await read_committed(three, TOPIC) == [SECOND]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("offset", [0, 2], ids=["from a committed offset", "from the damaged batch"])
+def test_a_consumer_that_keeps_fetching_damaged_records_starts_their_repair(tmp_path, offset):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3)
+            leader = await three.in_sync(3)
+            await write(three, 0, 5)
+            flip_in(three, leader.config.broker_id, texts(2, 3)[0][:14])
+            for _ in range(3):
+                async with three.client(leader) as client:
+                    for fetched in (4, offset):  # a healthy consumer also repeats its fetch
+                        await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: fetched}))
+                await asyncio.sleep(2)
+            assert await read_all(three, leader) == texts(0, 5)
 
     run(scenario())
 

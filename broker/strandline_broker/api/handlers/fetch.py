@@ -514,6 +514,7 @@ class FetchHandler:
             max_bytes = left if left < target.max_bytes else target.max_bytes
             found = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
             if found is not None:
+                partition.log.note_consumed(offset)
                 return found, partition.aborted_transactions(offset, found) if committed else None
         return NO_RECORDS, [] if committed else None
 

@@ -1,0 +1,195 @@
+"""Replaces sealed segments of an open log, for the cleaner and for a repair.
+
+The work is a generator that runs on the event loop and yields its blocking parts to a worker thread.
+Each replacement goes through these steps:
+
+    | runs on | step | recovery after a crash |
+    |---------|------|------------------------|
+    | worker | write and sync `X.log.cleaned` and its indexes | removes the `.cleaned` files |
+    | `changes` | rename them to `.swap`, the log file last | undoes or completes the swap |
+    | worker | sync the directory | undoes or completes the swap |
+    | loop | add the segment to the log | undoes or completes the swap |
+    | `changes` | rename the old files to `.deleted` | completes the swap |
+    | worker | sync the directory, remove the `.deleted` files | completes the swap |
+    | `changes` | drop the `.swap` suffix | completes the swap |
+
+    To complete a swap, recovery removes all segments that start within the offset range of the `.swap` segment.
+
+A replacement ends at exactly the same offset as its last source, because the last batch is kept even if it is empty. The
+files alone therefore show which segments it replaces, and recovery finds no gap between segments.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from strandline_broker.log.cleaner_worker import CleaningAborted
+from strandline_broker.log.names import CLEANED_SUFFIX, SWAP_SUFFIX
+from strandline_broker.log.segment import Segment
+
+if TYPE_CHECKING:
+    from concurrent.futures import Executor
+
+    from strandline_broker.log.log import Log
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Work = Callable[[], Any]
+
+
+async def drive(steps: Generator[Work, Any, T], executor: Executor) -> T:
+    """Run the steps, with their log changes on the event loop and their blocking work in the executor."""
+    try:
+        work = next(steps)
+        while True:
+            try:
+                result = await asyncio.get_running_loop().run_in_executor(executor, work)
+            except Exception as error:  # noqa: BLE001 # rethrown inside the generator
+                work = steps.throw(error)
+            else:
+                work = steps.send(result)
+    except StopIteration as end:
+        return cast("T", end.value)
+    finally:
+        steps.close()
+
+
+@dataclass(eq=False)
+class SegmentSwap:
+    """The base class of work that replaces segments. `Log.cleaning` refers to it while it runs."""
+
+    log: Log
+    aborted: bool = field(default=False, init=False)
+    _pending: Segment | None = field(default=None, init=False)
+    """The segment whose `.swap` names may be durable although the log does not use it yet."""
+
+    def abort(self) -> None:
+        """Stop this work from changing the log. Call it on the event loop or on the thread that owns the log."""
+        self.aborted = True
+
+    def abort_for_change(self) -> None:
+        """Abort before existing records change, and ensure that crash recovery cannot complete a pending swap.
+
+        The caller syncs the directory as part of its change. Raises DiskError.
+        """
+        self.abort()
+        if self._pending is not None:
+            self._withdraw()
+
+    def _withdraw(self) -> None:
+        """Remove the pending replacement. The log file goes first, because recovery ignores indexes without it."""
+        segment, self._pending = self._pending, None
+        assert segment is not None
+        self.log.dirty_directories.add(self.log.directory)
+        segment.forget_files()
+        for path in reversed(segment.paths()):
+            self.log.changes.add(partial(self.log.disk.remove, path))
+
+    def _after_changes(self, *jobs: Callable[[], object]) -> Work:
+        """Return work that waits for the log's current steps, runs `jobs` and returns the result of the last one."""
+        changes, through = self.log.changes, self.log.changes.added
+
+        def work() -> object:
+            changes.run(through)
+            if changes.error is not None:
+                raise CleaningAborted from changes.error
+            return [job() for job in jobs][-1]
+
+        return work
+
+    def _is_aborted(self) -> bool:
+        return self.aborted or bool(self.log.failed)
+
+    def _raise_if_aborted(self) -> None:
+        if self._is_aborted():
+            raise CleaningAborted
+
+    def _replacement(self, base_offset: int) -> Segment:
+        log = self.log
+        return Segment(
+            log.files,
+            log.directory,
+            base_offset,
+            log.config,
+            log.now_ms,
+            suffix=CLEANED_SUFFIX,
+            changes=log.changes,
+        )
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        """Keep retention and other swaps away from the log. Any error after an abort becomes CleaningAborted."""
+        log = self.log
+        assert log.cleaning is None, "one cleaning at a time"
+        log.cleaning = self
+        try:
+            yield
+        except Exception as error:
+            if self.aborted:
+                # The error is probably a side effect of the change that aborted the cleaning.
+                raise CleaningAborted from error
+            raise
+        finally:
+            log.cleaning = None
+            if self._pending is not None and not log.failed:
+                # The log stays in service, and later changes will no longer call `abort_for_change`.
+                try:
+                    self._withdraw()
+                except OSError as error:
+                    log.fail(f"cannot remove an aborted compaction's segment: {error}")
+
+    def _swap(
+        self, old: list[Segment], new: Segment, admit: Callable[[], None]
+    ) -> Generator[Work, Any, None]:
+        """Put a synced replacement in place of `old`. `admit` is called just before, and may raise CleaningAborted."""
+        log = self.log
+        new.created_ms = old[-1].created_ms
+        new.load_transactions()
+        self._pending = new
+        try:
+            new.change_suffix(SWAP_SUFFIX)
+            yield self._after_changes(partial(log.disk.sync_dir, log.directory))
+            # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
+            self._raise_if_aborted()
+            admit()
+            self._pending = None
+            index = log.segments.index(old[0])
+            log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])
+            retired_paths: list[str] = []
+            for segment in old:
+                log.changes.add(partial(_collect, segment.retire(), retired_paths))
+            yield self._after_changes(partial(_sync_and_remove, log, retired_paths))
+            # Truncation or deletion may have removed the new segment in the meantime.
+            if new in log.segments and not log.failed:
+                new.change_suffix("")
+                log.dirty_directories.add(log.directory)
+        except OSError as error:
+            # It is unknown which renames reached the disk. Recovery will complete or undo the swap.
+            if not log.failed:
+                log.fail(f"replacing segments failed: {error}")
+            raise
+
+
+def _collect(retire: Callable[[], list[str]], retired_paths: list[str]) -> None:
+    retired_paths.extend(retire())
+
+
+def _sync_and_remove(log: Log, retired_paths: list[str]) -> None:
+    log.disk.sync_dir(log.directory)
+    remove_files(log, retired_paths)
+
+
+def remove_files(log: Log, paths: list[str]) -> None:
+    """Remove files that the next start would remove otherwise. Blocks."""
+    for path in paths:
+        try:
+            log.disk.remove(path)
+        except OSError as error:
+            logger.warning("cannot remove %s until the next start: %s", path, error)

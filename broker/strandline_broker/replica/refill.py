@@ -1,0 +1,220 @@
+"""Repairs a compacted log from its copy in the bucket, which was cleaned at other times (design section 6.7).
+
+The bucket's batches cannot simply replace the damaged ones. They may contain a value whose tombstone this log has removed,
+or lack a tombstone whose value this log still has. A *refill* therefore replaces a whole prefix of the log. The prefix
+includes the damage and reaches `removed_below`, so the rest of the log lacks no tombstone or marker:
+
+    log start              damage      removed below
+        |--------- from the bucket ---------|---- kept ----|
+
+The partition keeps serving. All replacements are written first, and then swapped in from the newest to the oldest, so a
+value never returns before its tombstone. The whole log then counts as dirty.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from strandline_broker.log.cleaner_records import empty_batch
+from strandline_broker.log.cleaner_worker import CleaningAborted
+from strandline_broker.log.files import FileCache
+from strandline_broker.log.names import CLEANED_SUFFIX
+from strandline_broker.log.scan import iter_verified
+from strandline_broker.log.segment import Segment
+from strandline_broker.log.swap import SegmentSwap, drive, remove_files
+from strandline_broker.replica.good_copies import Missing
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
+from strandline_broker.seams.disk import DiskError
+from strandline_broker.seams.threads import sharing_gil
+from strandline_broker.wire.batch import TRANSACTIONAL_FLAG, build_batch, read_header
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from concurrent.futures import Executor
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.transactions import AbortedTransaction
+    from strandline_broker.replica.good_copies import Source
+    from strandline_broker.replica.remote import RemoteLog
+    from strandline_broker.seams.disk import ReadableFile
+
+T = TypeVar("T")
+
+_MAX_SEGMENT_BYTES: Final = (1 << 31) - 1
+_WRITER_FILES: Final = 16
+
+
+class Refill(SegmentSwap):
+    """One attempt to refill a leader's log. `source` reads and verifies the batches of `remote`."""
+
+    def __init__(self, log: Log, remote: RemoteLog, source: Source, executor: Executor) -> None:
+        super().__init__(log)
+        self._remote = remote
+        self._source = source
+        self._executor = executor
+        self._bucket_end = remote.end_offset
+
+    async def run(self) -> bool:
+        """Replace all damage that the bucket covers. Return False if the log is busy, so that the caller must retry.
+
+        Raises RemoteCorrupt if the bucket has no usable copy, and other RemoteErrors, CorruptBatch and OSError.
+        """
+        log = self.log
+        damage_ends = [
+            damaged.end_offset for _, damaged in log.damage if damaged.end_offset <= self._bucket_end
+        ]
+        end_offset = max([log.compaction.offsets.removed_below, *damage_ends])
+        if end_offset > self._bucket_end:
+            raise RemoteCorrupt("the cleaner has removed tombstones that were never uploaded")
+        if end_offset > log.active.base_offset and log.roll(log.now_ms):
+            log.sync_soon()
+        segments = log.segments[log.segment_of(log.start_offset) : log.segment_of(end_offset - 1) + 1]
+        if not damage_ends or log.cleaning is not None or segments[-1] is log.active:
+            return False
+        if segments[-1].next_offset > log.recovery_point:
+            return False  # a replacement must not be more durable than the segment that it replaces
+        try:
+            with self._running():
+                await self._replace(segments)
+        except CleaningAborted:
+            return False
+        return True
+
+    async def _replace(self, segments: list[Segment]) -> None:
+        log = self.log
+        waiting: list[tuple[Segment, Segment]] = []
+        try:
+            for old in segments:
+                new = self._replacement(old.base_offset)
+                waiting.append((old, new))
+                new.size, new.next_offset = await self._write(old), old.next_offset
+            await self._in_thread(
+                partial(self._record_history, min(segments[-1].next_offset, self._bucket_end))
+            )
+            while waiting:
+                self._raise_if_aborted()
+                old, new = waiting.pop()
+                await drive(self._swap([old], new, log.compaction.count_removal), self._executor)
+            log.sync_soon()
+        finally:
+            if not log.failed:
+                paths = [path for _, new in waiting for path in new.paths()]
+                log.changes.add(partial(remove_files, log, paths), background=True)
+
+    async def _in_thread(self, job: Callable[[], T]) -> T:
+        self._raise_if_aborted()
+        return await asyncio.get_running_loop().run_in_executor(self._executor, job)
+
+    def _record_history(self, end_offset: int) -> None:
+        """Record that the prefix may have been cleaned in any way, as after a download. Blocks. Raises DiskError."""
+        log, bucket_end = self.log, self._remote.end_offset
+        log.compaction.prepare_cleaning(bucket_end, end_offset, self._is_aborted)
+        log.compaction.note_mapped(bucket_end)
+        if log.keeper is not None:
+            log.keeper.mark_dirty(log)
+
+    async def _write(self, old: Segment) -> int:
+        """Write and sync the replacement of a segment, and return its size."""
+        log = self.log
+        await log.changes.wait()  # an earlier attempt may still be removing its files
+        writer = await self._in_thread(partial(_SegmentWriter, log, old.base_offset))
+        offset, end_offset = max(old.base_offset, log.start_offset), min(old.next_offset, self._bucket_end)
+        while offset < end_offset:
+            aborted = await self._remote.aborted_transactions(offset)
+            batches = await self._source.read(offset)
+            if isinstance(batches, Missing):
+                error = RemoteCorrupt if batches is Missing.NO_COPY else RemoteUnavailable
+                raise error(f"offset {offset} cannot be read from the bucket")
+            if aborted != await self._remote.aborted_transactions(offset):
+                raise RemoteUnavailable(f"the object of offset {offset} was replaced during the repair")
+            await self._in_thread(partial(writer.add_from_bucket, batches, aborted, end_offset))
+            offset = read_header(batches[-1]).next_offset
+        self._raise_if_aborted()
+        if end_offset < old.next_offset:
+            # The cleaner has merged the segment with records that are not uploaded yet.
+            aborted = log.aborted_transactions(end_offset, old.next_offset)
+            aborted = [entry for entry in aborted if entry.last_offset < old.next_offset]
+            positions = range(old.position_of(end_offset), old.size)
+            await self._in_thread(partial(writer.add_from_file, old.file, positions, aborted))
+            if writer.end_offset < old.next_offset:
+                raise RemoteCorrupt(f"the records from offset {end_offset} on were never uploaded")
+        last_epoch = log.epochs.epoch_of(old.next_offset - 1)
+        return await self._in_thread(partial(writer.finish, old.next_offset, last_epoch))
+
+
+class _SegmentWriter:
+    """Writes the `.cleaned` files of one segment. All methods block, and raise DiskError."""
+
+    def __init__(self, log: Log, base_offset: int) -> None:
+        files = FileCache(log.disk, _WRITER_FILES)
+        self._segment = Segment(
+            files, log.directory, base_offset, log.config, log.now_ms, suffix=CLEANED_SUFFIX
+        )
+        self._segment.remove()
+        self._segment.create()
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after the last appended batch."""
+        return self._segment.next_offset
+
+    def add_from_bucket(
+        self, batches: Iterable[bytes], aborted: Sequence[AbortedTransaction], end_offset: int
+    ) -> None:
+        """Append the batches below `end_offset`. Raises RemoteCorrupt if a batch reaches beyond the segment.
+
+        Aborted batches are emptied, because the cleaner may have dropped their entry from a later segment's index.
+        """
+        aborted_ranges: dict[int, list[range]] = {}
+        for entry in aborted:
+            aborted_ranges.setdefault(entry.producer_id, []).append(
+                range(entry.first_offset, entry.last_offset)
+            )
+        for batch in sharing_gil(iter(batches)):
+            header = read_header(batch)
+            if header.base_offset >= end_offset:
+                return
+            if header.base_offset < self._segment.next_offset or header.next_offset > end_offset:
+                raise RemoteCorrupt(
+                    f"the batch at offset {header.base_offset} does not fit the local segments"
+                )
+            is_in_transaction = header.attributes & TRANSACTIONAL_FLAG and not header.is_control
+            ranges = aborted_ranges.get(header.producer_id, []) if is_in_transaction else []
+            is_aborted = any(header.base_offset in offsets for offsets in ranges)
+            self._append(empty_batch(header) if is_aborted else batch)
+
+    def add_from_file(
+        self, file: ReadableFile, positions: range, aborted: Sequence[AbortedTransaction]
+    ) -> None:
+        """Append batches of the old segment, and the aborts whose markers are among them. Raises CorruptBatch."""
+        for position, header in sharing_gil(iter_verified(file, positions.start, positions.stop)):
+            self._append(file.pread(header.size, position))
+        if aborted:
+            self._segment.index_for_transactions().add(aborted)
+
+    def _append(self, batch: bytes | bytearray) -> None:
+        segment, header = self._segment, read_header(batch)
+        if segment.size + header.size > _MAX_SEGMENT_BYTES:
+            raise DiskError(errno.EFBIG, "the copy in the bucket is too large for one segment", segment.path)
+        segment.append(
+            [(batch, header.base_offset, header.last_offset, header.max_timestamp, header.size)], header.size
+        )
+
+    def finish(self, end_offset: int, leader_epoch: int) -> int:
+        """Make the segment end at `end_offset`, as a swap requires. Sync it and return its size."""
+        segment = self._segment
+        if segment.next_offset < end_offset:
+            last_offset = end_offset - 1
+            self._append(
+                build_batch((), base_offset=last_offset, last_offset=last_offset, leader_epoch=leader_epoch)
+            )
+        for file in segment.seal():
+            file.datasync()
+        if segment.has_unwritten_index or (
+            segment.transactions is not None and segment.transactions.write_failed
+        ):
+            raise DiskError(errno.ENOSPC, "cannot write the indexes", segment.path)
+        return segment.size

@@ -1,0 +1,92 @@
+"""Finds the damage that a consumer has met, without waiting for the next scrub (design section 6.7).
+
+A Fetch response is sent with `sendfile`, so only the client sees a wrong checksum, and the protocol cannot report it.
+Such a client keeps fetching the same offset, after a pause or a restart. The broker therefore verifies the batches at an
+offset that is fetched repeatedly. Healthy consumer groups also repeat each other's fetches, so these checks are paced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.log.scan import CorruptBatch, iter_verified
+from strandline_broker.seams.threads import sharing_gil
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from concurrent.futures import Executor
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.seams.disk import ReadableFile
+
+logger = logging.getLogger(__name__)
+
+REPEAT_AFTER_S: Final = 1.0
+"""An earlier fetch of the same offset is no repeat, because all consumers at the log end fetch within moments."""
+CHECK_INTERVAL_S: Final = 0.5
+_CHECKED_BYTES: Final = 1 << 20
+"""The default of `max.partition.fetch.bytes`. A check covers the batches that begin within this size."""
+_MAX_TRACKED: Final = 16_384
+
+
+class RepeatedReads:
+    """The recently fetched offsets of one broker. `wake` is called when `due_at` is no longer None."""
+
+    def __init__(self, executor: Executor, wake: Callable[[], None]) -> None:
+        self._executor = executor
+        self._wake = wake
+        self._loop = asyncio.get_running_loop()
+        # For each log directory and offset: when the last counted fetch arrived, and the number of repeats until then.
+        self._fetches: dict[tuple[str, int], tuple[float, int]] = {}
+        # The fetch with the most repeats since the last check. A blocked consumer soon outranks the healthy ones.
+        self._candidate: tuple[Log, int] | None = None
+        self._candidate_repeats = 0
+        self._next_check_at = 0.0
+
+    @property
+    def due_at(self) -> float | None:
+        """The loop time at which `check_if_due` has work, or None."""
+        return self._next_check_at if self._candidate is not None else None
+
+    def note(self, log: Log, offset: int) -> None:
+        """Record that a consumer is sent the records from `offset` on."""
+        key, now = (log.directory, offset), self._loop.time()
+        last = self._fetches.get(key)
+        if last is None:
+            if len(self._fetches) >= _MAX_TRACKED:
+                self._fetches.clear()
+            self._fetches[key] = (now, 0)
+        elif now >= last[0] + REPEAT_AFTER_S:
+            repeats = last[1] + 1
+            self._fetches[key] = (now, repeats)
+            if repeats > self._candidate_repeats:
+                self._candidate, self._candidate_repeats = (log, offset), repeats
+                self._wake()
+
+    async def check_if_due(self) -> None:
+        """Verify the batches of the most repeated fetch, and report any damage to their log."""
+        if self._candidate is None or self._loop.time() < self._next_check_at:
+            return
+        (log, offset), self._candidate, self._candidate_repeats = self._candidate, None, 0
+        self._fetches.pop((log.directory, offset), None)
+        if log.failed:
+            return
+        segment = log.segments[log.segment_of(offset)]
+        try:
+            await self._loop.run_in_executor(
+                self._executor, _verify, segment.file, segment.position_of(offset), segment.size
+            )
+        except (CorruptBatch, OSError) as error:
+            logger.info("%s: a consumer keeps fetching offset %d: %s", log.directory, offset, error)
+            if not log.failed:
+                log.report_damage(offset)
+        self._next_check_at = self._loop.time() + CHECK_INTERVAL_S
+
+
+def _verify(file: ReadableFile, start: int, end: int) -> None:
+    """Verify the checksums of the first batches between two positions. Blocks. Raises CorruptBatch, OSError."""
+    for position, header in sharing_gil(iter_verified(file, start, end)):
+        if position + header.size >= start + _CHECKED_BYTES:
+            return
