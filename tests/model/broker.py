@@ -17,6 +17,7 @@ from tests.model.state import NO_EPOCH, NO_VIEW, Broker, Fetch, Log, Progress, R
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.replica.fetcher import truncation_offset
 from strandline_broker.replica.leadership import Leadership
+from strandline_broker.replica.old_logs import Candidacy, LogPosition
 from strandline_cluster.model import NO_LEADER, BrokerIdentity, PartitionState, ReplicaRef
 from strandline_cluster.transitions import (
     RULES,
@@ -98,7 +99,7 @@ class BrokerMoves:
 
     def leader_followed(self, broker: Broker) -> int:
         """Return the broker from which this broker fetches, or `NO_LEADER`."""
-        if broker.view == NO_VIEW:
+        if broker.view == NO_VIEW or broker.is_lost:
             return NO_LEADER
         view = self.partitions[broker.view]
         if view.leader == broker.number or self._is_below_log(broker, view):
@@ -111,7 +112,7 @@ class BrokerMoves:
     def _may_lead(self, broker: Broker, view: PartitionState) -> bool:
         if view.leader != broker.number or self._is_below_log(broker, view):
             return False
-        if view.leader_epoch <= broker.unfit_epoch:
+        if view.leader_epoch <= broker.unfit_epoch or broker.is_lost:
             return False
         own = {broker.number: identity(broker.number, broker.incarnation, broker.generation)}
         if self.switches.leads_only_as_named and not any(
@@ -138,6 +139,16 @@ class BrokerMoves:
             return self.resigned(broker)._replace(view=view_number)
         if broker.leads and view.leader_epoch == self.partitions[broker.view].leader_epoch:
             return broker._replace(view=view_number, attempted=())
+        if not broker.is_proven and view.leader_incarnation == incarnation_name(
+            broker.number, broker.incarnation
+        ):
+            candidacy = self.candidacy(broker, view)
+            if self.switches.compares_unproven_log and not candidacy.has_passed(view):
+                return self.resigned(broker)._replace(
+                    view=view_number, reports=tuple(candidacy.positions.items())
+                )
+            is_unwitnessed = broker.led_unwitnessed or (broker.was_restored and len(view.isr) == 1)
+            broker = broker._replace(is_proven=True, led_unwitnessed=is_unwitnessed)
         return self.resigned(broker)._replace(
             view=view_number,
             leads=True,
@@ -146,6 +157,13 @@ class BrokerMoves:
             attempted=attempted,
             progress=broker.progress or self._nobody,
         )
+
+    def candidacy(self, broker: Broker, view: PartitionState) -> Candidacy:
+        """Return the `Candidacy` that the product would have in the epoch of `view`."""
+        candidacy = Candidacy(view.leader_epoch, LogPosition(broker.last_epoch, len(broker.log)), NOW)
+        if broker.reports and self.partitions[broker.view].leader_epoch == view.leader_epoch:
+            candidacy.positions.update(broker.reports)
+        return candidacy
 
     def _as_followed(self, view: PartitionState) -> int:
         """Return the number of a view without the fields that only leaders read, so that equivalent states are equal."""
@@ -159,6 +177,8 @@ class BrokerMoves:
         """
         return broker._replace(
             leads=False,
+            reports=None,
+            objection=None,
             epoch_start=0,
             high_watermark=broker.high_watermark if self.bounds.follower_watermarks else 0,
             attempted=(),
@@ -268,7 +288,16 @@ class BrokerMoves:
         if not self.bounds.follower_watermarks:
             return None
         end = min(leader.high_watermark, self.fetch(follower).reported_end)
-        return follower._replace(high_watermark=end) if end > follower.high_watermark else None
+        is_reported = self.note_fetch(leader, self.fetch(follower)) == leader  # as before every response
+        has_caught_up = (
+            is_reported
+            and end == leader.high_watermark
+            and (len(follower.log) >= leader.epoch_start or not self.switches.proves_only_at_epoch_start)
+        )
+        after = follower._replace(
+            high_watermark=max(end, follower.high_watermark), is_proven=follower.is_proven or has_caught_up
+        )
+        return after if after != follower else None
 
     # -- replica fetches --
 

@@ -28,5 +28,11 @@ RESUMED = _in_all_modes(
     replace(_PUNCTUAL, log_length=1, clean_restarts=1, writes_in_flight=2, failed_logs=True)
 )
 THREE_BROKERS = _in_all_modes(replace(_PUNCTUAL, brokers=3, epochs=2, log_length=1))
+# A directory or a volume is restored from a backup.
+_RESTORING = replace(_PUNCTUAL, log_length=1, follower_watermarks=True, old_copies=True, stale_leases=False)
+OLD_COPIES = tuple(
+    replace(_RESTORING, epochs=epochs, log_length=log_length, min_isr=min_isr)
+    for (epochs, log_length), min_isr in product(((3, 2), (4, 1)), (1, 2))
+)
 
-ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS)
+ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES)

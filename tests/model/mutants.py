@@ -276,4 +276,39 @@ _EPOCHS = (
     ),
 )
 
-MUTANTS = (*_LOGS, *_HIGH_WATERMARK, *_GROWTH, *_EPOCHS)
+# What keeps a restored directory or volume from replacing newer logs.
+_RESTORING = replace(SMALL, follower_watermarks=True, old_copies=True)
+_OLD_LOGS = (
+    Mutant(
+        "lost-log-stays-eligible",
+        "a lost log has no role until it is disqualified",
+        Switches(disqualifies_lost_log=False),
+        _RESTORING,
+    ),
+    Mutant(
+        "disqualified-in-the-same-epoch",
+        "a disqualification starts a new leader epoch",
+        Switches(disqualifies_in_new_epoch=False),
+        _RESTORING,
+    ),
+    Mutant(
+        "unproven-log-leads",
+        "an unproven log leads only if no ISR member has a longer one",
+        Switches(compares_unproven_log=False),
+        _RESTORING,
+    ),
+    Mutant(
+        "proven-below-epoch-start",
+        "a follower's log is proven only when it has reached the start of the epoch",
+        Switches(proves_only_at_epoch_start=False),
+        _RESTORING,
+    ),
+    Mutant(
+        "follower-erases-committed",
+        "a follower keeps the records below its high watermark",
+        Switches(keeps_committed_records=False),
+        _RESTORING,
+    ),
+)
+
+MUTANTS = (*_LOGS, *_HIGH_WATERMARK, *_GROWTH, *_EPOCHS, *_OLD_LOGS)

@@ -71,6 +71,7 @@ def describe(bounds: Bounds) -> str:
         "late views": bounds.late_views,
         "failed logs": bounds.failed_logs,
         "followers' watermarks": bounds.follower_watermarks,
+        "old copies": bounds.old_copies,
     }
     flush = "Replicated" if bounds.flush_replicated else "Fsync"
     cells = (

@@ -25,6 +25,7 @@ class Bounds:
     - `stale_leases`: controllers and leaders may decide from the Leases of earlier incarnations.
     - `failed_logs`: a sync may fail, after which the log is reopened at its synced end.
     - `follower_watermarks`: followers learn the high watermark, serve consumers up to it, and keep it when elected.
+    - `old_copies`: a crash may also restore a directory or a volume from a backup (`old_logs.py`).
     """
 
     brokers: int = 2
@@ -40,6 +41,7 @@ class Bounds:
     stale_leases: bool = True
     failed_logs: bool = False
     follower_watermarks: bool = False
+    old_copies: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,13 @@ class Switches:
     # A broker never acts in an epoch below one that it has seen or below the last epoch in its log.
     remembers_newest_state: bool = True
     obeys_last_epoch_of_log: bool = True
+
+    # An old log never replaces a newer one (design sections 11.2 and 11.3).
+    disqualifies_lost_log: bool = True
+    disqualifies_in_new_epoch: bool = True
+    compares_unproven_log: bool = True
+    proves_only_at_epoch_start: bool = True
+    keeps_committed_records: bool = True
 
     # The basic rules on which all others depend.
     elects_only_eligible: bool = True

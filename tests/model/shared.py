@@ -67,6 +67,12 @@ class SharedMoves:
             in_flight = tuple(other for other in shared.in_flight if other != target)
         return shared._replace(partition=target, current=0, in_flight=in_flight, former=former, broken=broken)
 
+    def rewrite(self, shared: Shared, target: int) -> Shared | None:
+        """Return the store after the write of a broker that does not lead, or None if it exceeds the bounds."""
+        if self.partitions[target].leader_epoch >= self.bounds.epochs:
+            return None
+        return self.decide(shared, Decision("", target, None), ())
+
     def attempt(self, shared: Shared, number: int, target: int) -> Shared | None:
         """Put a leader's write in flight. Return None if the limit is reached or its view is stale."""
         if self.switches.compares_and_swaps and not shared.current & (1 << number):

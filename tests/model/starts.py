@@ -49,6 +49,8 @@ class Starts:
             if not self.switches.leads_only_as_named:
                 damaged = damaged._replace(claim=broker.incarnation)
             yield Start(label, self._reconsidered(broker, damaged), clean=False)
+        if self.bounds.old_copies:
+            yield from self._restored(broker, crashed)
         stopped = crashed
         if broker.unfit_epoch == NO_EPOCH or not self.switches.resumes_only_with_sound_logs:
             stopped = stopped._replace(claim=broker.incarnation)
@@ -57,6 +59,16 @@ class Starts:
         yield Start(
             f"broker {number} stops cleanly and starts", self._reconsidered(broker, stopped), clean=True
         )
+
+    def _restored(self, broker: Broker, crashed: Broker) -> Iterator[Start]:
+        """Yield the starts from a backup, which keep the generation."""
+        for length in range(broker.synced):
+            old, label = shortened(crashed, length), f"broker {broker.number} starts with {length} records"
+            lost = old._replace(is_lost=self.switches.disqualifies_lost_log)
+            yield Start(f"{label} in a restored directory", self._reconsidered(broker, lost), clean=False)
+            yield Start(
+                f"{label} on a restored volume", old._replace(view=NO_VIEW, was_restored=True), clean=False
+            )
 
     def _crashed(self, broker: Broker, started: Broker, label: str) -> Iterator[Start]:
         """Yield the starts after one crash."""
@@ -71,7 +83,12 @@ class Starts:
         """Return the state that survives a restart. The checkpointed high watermark is kept only if the log reaches it."""
         incarnation = broker.incarnation + 1
         return self._moves.resigned(broker)._replace(
-            incarnation=incarnation, claim=incarnation, progress=(), unfit_epoch=NO_EPOCH, cuts=0
+            incarnation=incarnation,
+            claim=incarnation,
+            progress=(),
+            unfit_epoch=NO_EPOCH,
+            cuts=0,
+            is_proven=not self.bounds.old_copies,
         )
 
     def _replaced(self, broker: Broker, length: int) -> Broker:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeVar
 
+from strandline_broker.replica.old_logs import LogPosition
 from strandline_cluster.model import ReplicaRef
 
 T = TypeVar("T", bound=Hashable)
@@ -70,6 +71,11 @@ class Broker(NamedTuple):
     - `unfit_epoch`: the epoch in which its log failed while it led, or `NO_EPOCH`.
     - `cuts`: see `Record.cut`.
     - `attempted`: the replicas that are in an ISR write of unknown outcome but not in the confirmed ISR.
+    - `is_lost`, `is_proven`: see `replica.old_logs`.
+    - `reports`: the logs that ISR members have reported to a candidate, or None in any other role.
+    - `objection`: None, unless the leader lacks records below this follower's high watermark. It then says whether the
+      leader has committed other records there.
+    - `was_restored`, `led_unwitnessed`, `has_erased`: history for the properties of `old_logs.py`.
 
     Fields that only a leader uses are blank on other brokers, so that equivalent states are equal.
     """
@@ -88,6 +94,13 @@ class Broker(NamedTuple):
     epoch_start: int = 0
     attempted: tuple[ReplicaRef, ...] = ()
     progress: tuple[Progress | None, ...] = ()
+    is_lost: bool = False
+    is_proven: bool = True
+    reports: tuple[tuple[ReplicaRef, LogPosition], ...] | None = None
+    objection: bool | None = None
+    was_restored: bool = False
+    led_unwitnessed: bool = False
+    has_erased: bool = False
 
     @property
     def last_epoch(self) -> int:

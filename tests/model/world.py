@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tests.model import old_logs
 from tests.model.broker import BrokerMoves, incarnation_name
 from tests.model.settings import Bounds, Switches
 from tests.model.shared import Decision, Leases, SharedMoves
@@ -106,7 +107,13 @@ class Lose(NamedTuple):
     log: Log
 
 
-Effect = Acknowledge | Send | Begin | Learn | Fail | GiveUp | Hear | Lose
+class Rewrite(NamedTuple):
+    """Effect: a broker stored a state that keeps an old log from leading."""
+
+    target: int
+
+
+Effect = Acknowledge | Send | Begin | Learn | Fail | GiveUp | Hear | Lose | Rewrite
 
 
 class SharedSteps(NamedTuple):
@@ -293,6 +300,8 @@ class World:
                 after = moves.give_up(shared, broker)
             case Hear():
                 after = shared._replace(late_fetch=None)
+            case Rewrite(target):
+                after = moves.rewrite(shared, target)
             case Lose(decision, log):
                 after = moves.decide(shared, decision, log)
         delta = None if after is None else self.shared.intern(after) - number
@@ -342,6 +351,10 @@ class World:
             for attempt in moves.attempts(broker, readable.leases):
                 send = Send(number, self._shared_moves.intern(attempt.target))
                 found.append((attempt.label, self._delta(part, attempt.broker), self._effect(send)))
+        for write in old_logs.writes(moves, broker, self.partitions[readable.partition], readable.leases):
+            target = self._shared_moves.intern(write.target)
+            after = moves.take_view(write.broker, target)
+            found.append((write.label, self._delta(part, after), self._effect(Rewrite(target))))
         may_give_up = readable.refused & (1 << number)
         if not self.switches.gives_up_only_what_was_refused:
             may_give_up = not is_current
@@ -388,11 +401,16 @@ class World:
         follower, leader, moves = self.brokers[part], self.brokers[leader_part], self._broker_moves
         found: list[Plain] = []
         fetch = moves.fetch(follower)
+        if (candidate := old_logs.report_log(moves, leader, fetch)) is not None:
+            label = f"broker {follower.number} reports its log to candidate {leader.number}"
+            found.append((label, self._delta(leader_part, candidate)))
         if moves.hears(leader, fetch) and moves.knows_epoch(leader, fetch):
             names = f"broker {follower.number} fetches from leader {leader.number}"
             diverging = moves.diverging(leader, fetch)
             if diverging is not None:
-                after = moves.truncate(follower, *diverging)
+                after = old_logs.guard_truncation(
+                    moves, follower, moves.truncate(follower, *diverging), leader
+                )
                 label = f"{names}, whose log differs, and truncates to {texts(after.log)}"
                 found.append((label, self._delta(part, after)))
             else:
@@ -418,6 +436,10 @@ class World:
         found = self._shared_steps.get(shared)
         if found is None:
             found = self._find_shared_steps(shared)
+        if self.bounds.old_copies:
+            brokers = self.unpack(state)[1]
+            if (broken := old_logs.violation(brokers)) or any(broker.led_unwitnessed for broker in brokers):
+                return broken
         if found.broken:
             return found.broken
         promise = found.promise
@@ -451,8 +473,14 @@ class World:
         passed = broker.log[: broker.high_watermark]
         if passed != acknowledged[: len(passed)] and not promise.void:
             return f"broker {broker.number} shows {texts(passed)}; acknowledged was {texts(acknowledged)}"
-        if self.strict and (broker.number, broker.generation) in (*stored.isr, *stored.elr):
-            end = len(broker.log) if self.bounds.flush_replicated else broker.synced
+        may_be_old = broker.is_lost or (broker.was_restored and not broker.is_proven)
+        if (
+            self.strict
+            and not may_be_old
+            and (broker.number, broker.generation) in (*stored.isr, *stored.elr)
+        ):
+            # A restored log may be proven before its sync, because a crash makes it unproven again.
+            end = len(broker.log) if self.bounds.flush_replicated or broker.was_restored else broker.synced
             if broker.log[:end][: len(acknowledged)] != acknowledged:
                 return f"broker {broker.number} may be elected without {texts(acknowledged)}"
         return ""
