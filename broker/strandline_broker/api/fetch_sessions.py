@@ -10,7 +10,8 @@ same principal may use it. Other principals get FETCH_SESSION_ID_NOT_FOUND.
         n > 0     | incremental: exactly the next epoch of a session that exists
 
 A session also tracks the offsets that were last sent to its client. This module therefore encodes the responses for both
-consumers and followers, including error rows and their leader hints.
+consumers and followers, including error rows and their leader hints. Only this module writes the `sent_*` fields, and
+only from the rows of a response. After an error or a diverging epoch, every value is sent again.
 """
 
 from __future__ import annotations
@@ -93,15 +94,19 @@ class FetchTarget:
         self.key = key
         self.checked_by: Leadership | None = None
         """For a follower, the leader epoch that has found its log to match when it last scanned this partition."""
+        self.forget_sent()
+        self.index = entry[0]
+        self.name = (key, self.index)
+        self.update(entry)
+
+    def forget_sent(self) -> None:
+        """Assume that the client knows nothing about the partition, so that the next response has every value."""
         self.sent_age_offset = -1
         self.sent_compaction = NEVER_COMPACTED
         self.sent_guard = NO_GUARD
         self.sent_high_watermark = -1
         self.sent_start_offset = -1
         self.sent_tiered_through = -1
-        self.index = entry[0]
-        self.name = (key, self.index)
-        self.update(entry)
 
     def update(self, entry: tuple[int, int, int, int, int, int]) -> None:
         """Copy the fetch position and limits from a request's partition entry."""
@@ -161,7 +166,10 @@ class FetchSession:
         for key, rows in topics.items():
             for row in rows:
                 target = self.targets.get((key, row[0]))  # type: ignore[arg-type]
-                if target is None or row[1]:
+                if target is None:
+                    continue
+                if row[1]:
+                    target.forget_sent()
                     continue
                 target.sent_high_watermark = row[2]  # type: ignore[assignment]
                 target.sent_start_offset = row[4]  # type: ignore[assignment]
@@ -322,7 +330,7 @@ def encode_rows(
 def _remember_tags(target: FetchTarget, row: Row) -> None:
     """Record the tagged fields of a row without an error. It has either a diverging epoch or the fields for followers."""
     if row[_ROW_DIVERGING] is not None:
-        target.sent_high_watermark = -1  # the client only truncates, so it needs the offsets again afterwards
+        target.forget_sent()  # the client only truncates, so it needs the offsets again afterwards
         return
     tier = cast("TierUpdate | None", row[_ROW_TIER])
     if tier is not None:

@@ -294,6 +294,9 @@ class LeaderFetcher:
         # Partitions that the next incremental request must update or forget.
         self._changed: dict[FetchKey, None] = {}
         self._dropped: dict[FetchKey, None] = {}
+        # Partitions whose last row was not applied completely. The leader repeats its values only for a partition that
+        # has left the session, so the next request either forgets the partition or opens a new session.
+        self._unapplied: dict[FetchKey, None] = {}
         # The partitions whose leader looks for a copy of records that the bucket has lost.
         self._holding: dict[FetchKey, None] = {}
         self._delayed: dict[FetchKey, None] = {}
@@ -404,6 +407,9 @@ class LeaderFetcher:
             await self._until_durable()
         settings = self._settings
         wait_ms = self._resume_delayed() if self._delayed or self._slow else settings.wait_max_ms or 1
+        for key in self._unapplied:
+            if key not in self._dropped:
+                self._session.reset_if_known(key)
         entries = self._entries()
         if self._awaiting_disk:
             wait_ms = min(wait_ms, _DISK_POLL_MS)
@@ -413,6 +419,7 @@ class LeaderFetcher:
         session_id, session_epoch, topics, forgotten = self._session.request(entries, self._dropped)
         self._changed = dict.fromkeys(self._awaiting_disk) if self._awaiting_disk else {}
         self._dropped.clear()
+        self._unapplied.clear()
         body = encode_fetch_request(
             FETCH_VERSION,
             replica_id=self._own.broker_id,
@@ -581,39 +588,12 @@ class LeaderFetcher:
         if row.error_code:
             self._handle_error(followed, ErrorCode(row.error_code), row)
             return
+        self._unapplied[key] = None
         try:
             if row.diverging is not None:
                 self._truncate_diverging(followed, row.diverging, row.high_watermark)
-            elif row.compaction is not None and missed_removal(
-                partition.log, row.compaction, followed.epoch, row.tier
-            ):
-                self._discard_log(followed, _MISSED_REMOVAL)
+            elif not self._apply_row(followed, row, sent_at):
                 return
-            else:
-                if row.compaction is not None:
-                    learn_compaction(partition.log, row.compaction, followed.epoch)
-                    if partition.log.changes.blocks_appends:
-                        # The compaction offsets must be durable first, so fetch the records again after a backoff.
-                        self._delay(followed, followed.backoff.next_s())
-                        return
-                if row.tier is not None:
-                    self._learn_tier(followed, row.tier, sent_at)
-                if len(row.records):
-                    if not partition.log.active.size and self._restart_at_first_batch(followed, row):
-                        return
-                    partition.append_from_leader(
-                        row.records, self._clock.now_ms(), knows_gaps=self._reports_gaps()
-                    )
-                    if self._limit is not None:
-                        now = self._clock.monotonic()
-                        self._limit.count_bytes(partition, self._own.broker_id, len(row.records), now)
-                partition.note_leader_high_watermark(row.high_watermark)
-                followed.leader_log_start = row.log_start_offset
-                if partition.wants_sync:
-                    self._unsynced[key] = None
-                    partition.log.sync_soon()
-                else:
-                    partition.learn_from_leader(row.high_watermark, row.log_start_offset)
         except KafkaError as error:
             logger.error("%r: cannot apply the leader's response: %s", partition, error)
             self._counters.postponed_fetches += 1
@@ -624,8 +604,38 @@ class LeaderFetcher:
             logger.exception("%r: replication failed, retrying", partition)
             self._retry_later(followed)
             return
+        del self._unapplied[key]
         followed.backoff.reset()
         self._throttle(followed)
+
+    def _apply_row(self, followed: _Followed, row: FetchedPartition, sent_at: float) -> bool:
+        """Apply a row's records and offsets. Return False if the row must be fetched again. Raises KafkaError."""
+        partition = followed.partition
+        if row.compaction is not None:
+            if missed_removal(partition.log, row.compaction, followed.epoch, row.tier):
+                self._discard_log(followed, _MISSED_REMOVAL)
+                return False
+            learn_compaction(partition.log, row.compaction, followed.epoch)
+            if partition.log.changes.blocks_appends:  # the compaction offsets must be durable first
+                self._delay(followed, followed.backoff.next_s())
+                return False
+        if row.tier is not None:
+            self._learn_tier(followed, row.tier, sent_at)
+        if len(row.records):
+            if not partition.log.active.size and self._restart_at_first_batch(followed, row):
+                return False
+            partition.append_from_leader(row.records, self._clock.now_ms(), knows_gaps=self._reports_gaps())
+            if self._limit is not None:
+                now = self._clock.monotonic()
+                self._limit.count_bytes(partition, self._own.broker_id, len(row.records), now)
+        partition.note_leader_high_watermark(row.high_watermark)
+        followed.leader_log_start = row.log_start_offset
+        if partition.wants_sync:
+            self._unsynced[followed.key] = None
+            partition.log.sync_soon()
+        else:
+            partition.learn_from_leader(row.high_watermark, row.log_start_offset)
+        return True
 
     def _truncate_diverging(
         self, followed: _Followed, diverging: tuple[int, int], leader_high_watermark: int
@@ -834,7 +844,7 @@ class FollowerSession:
         self._sent.clear()
 
     def reset_if_known(self, key: FetchKey) -> None:
-        """Reset the session if it has a partition that is now followed again, or in a new epoch.
+        """Reset the session if it has a partition whose values the leader must send again.
 
         The leader sends each offset only once per session, and the partition has forgotten or ignored what was sent.
         """

@@ -104,6 +104,9 @@ class Replicas:
         self.looked_at.append(index)
         return self.partitions.get(index)
 
+    def note_follower_log(self, *report: object) -> None:
+        """Do nothing, because no partition waits for its followers here."""
+
     def followed_by(self, broker_id: int) -> int:
         return len(self.partitions)
 

@@ -372,7 +372,6 @@ class FetchHandler:
                 continue
             row = error_row(self._replicas, target, denials[target.key], None)
             topics.setdefault(target.key, []).append(row)
-            target.sent_high_watermark = -1
         return allowed
 
     def _read(
@@ -423,7 +422,6 @@ class FetchHandler:
             except KafkaError as error:
                 must_respond = True
                 topics.setdefault(target.key, []).append(self._error_row(target, error, partition))
-                target.sent_high_watermark = -1
                 continue
             if records is not NO_RECORDS:
                 size = len(records)

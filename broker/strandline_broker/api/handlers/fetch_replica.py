@@ -460,7 +460,6 @@ class ReplicaFetchHandler:
             except KafkaError as error:
                 reading.must_respond = True
                 row = error_row(self._replicas, target, error, partition)
-                target.sent_high_watermark = -1
             feed.moved.pop(key, None)  # including changes that this follower's progress caused
             if row is not None:
                 reading.topics.setdefault(target.key, []).append(row)
