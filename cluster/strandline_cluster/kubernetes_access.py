@@ -20,6 +20,7 @@ from typing import Any, Final
 import yaml
 
 from strandline_cluster.store import StoreError
+from strandline_cluster.tls import client_context
 
 logger = logging.getLogger(__name__)
 
@@ -87,17 +88,6 @@ class Access:
     server_name: str | None = None
 
 
-def verify_like_kubectl(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make the context accept the same CAs as kubectl, and return it. It still checks signatures, dates and host names.
-
-    A trusted CA may be an intermediate CA. It may also lack the key identifiers that Python 3.13 requires by default, as
-    the CAs of EKS clusters that were created before Kubernetes 1.17 do.
-    """
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
-
-
 def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
     """Return the in-cluster access, from the pod's environment and service account files. Raises AccessError."""
     host, port = (
@@ -107,7 +97,7 @@ def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
     if not host:
         raise AccessError("KUBERNETES_SERVICE_HOST is not set: this process does not run in a pod")
     try:
-        tls = verify_like_kubectl(ssl.create_default_context(cafile=str(directory / "ca.crt")))
+        tls = client_context(directory / "ca.crt")
         namespace = (directory / "namespace").read_text(encoding="utf-8").strip()
     except OSError as error:
         raise AccessError(
@@ -172,8 +162,7 @@ def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], name
 def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
     authorities = _content(directory, cluster, "certificate-authority")
     # Like kubectl, fall back to the system's CAs if the kubeconfig names none.
-    context = ssl.create_default_context(cadata=authorities.decode("ascii") if authorities else None)
-    verify_like_kubectl(context)
+    context = client_context(ca_pem=authorities.decode("ascii") if authorities else None)
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -14,6 +14,7 @@ RULES = (
     source_rules.long_functions,
     source_rules.banned_words,
     source_rules.private_members,
+    source_rules.tls_contexts,
     source_rules.unused_modules,
     source_rules.import_cycles,
     tier_rules.imported_test_modules,

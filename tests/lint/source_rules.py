@@ -18,6 +18,12 @@ _ALLOWED_PHRASES = ('"master", "bridge', "except NotImplementedError", 'NotImple
 _PRIVATE_MEMBER = re.compile(
     r"(?<!\bself)(?<!\bcls)(?<!\bos)(?<!super\(\))\._(?!(?:replace|asdict|fields|make)\b)[a-z]\w*"
 )
+# Brokers verify each other without a user's CA, and tiered storage imports no other package.
+_FILES_THAT_BUILD_TLS_CLIENTS = (
+    "strandline_cluster/tls.py",
+    "authentication/peer_tls.py",
+    "strandline_tiered/s3_client.py",
+)
 _FILES_THAT_LIST_BANNED_WORDS = ("tests/lint/source_rules.py", "tests/unit/repository/test_lint.py")
 
 
@@ -55,6 +61,16 @@ def private_members(repository: Repository) -> Iterator[Finding]:
         if file.path.startswith("cli/"):
             for match in _PRIVATE_MEMBER.finditer(file.text):
                 yield Finding(file.path, file.line_at(match.start()), f"{match[0]} is private")
+
+
+def tls_contexts(repository: Repository) -> Iterator[Finding]:
+    """Python's defaults for verifying a server differ between its versions, so one module builds the clients' contexts."""
+    for file in repository.sources:
+        if not file.path.endswith(_FILES_THAT_BUILD_TLS_CLIENTS):
+            for match in re.finditer(r"create_default_context|PROTOCOL_TLS_CLIENT", file.text):
+                yield Finding(
+                    file.path, file.line_at(match.start()), "use strandline_cluster.tls.client_context"
+                )
 
 
 def unused_modules(repository: Repository) -> Iterator[Finding]:

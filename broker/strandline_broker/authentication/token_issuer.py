@@ -25,8 +25,9 @@ import orjson
 
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.security.oauth import Verifier, parse_keys
-from strandline_cluster.kubernetes_access import Access, find_access, verify_like_kubectl
+from strandline_cluster.kubernetes_access import Access, find_access
 from strandline_cluster.store import StoreError
+from strandline_cluster.tls import client_context
 
 logger = logging.getLogger(__name__)
 KEYS_FILE: Final = "token-issuer.json"
@@ -156,7 +157,7 @@ class TokenIssuer:
                 access = await asyncio.to_thread(find_access, settings.kubeconfig)
             except StoreError as error:
                 raise TokenIssuerError(str(error)) from None
-        tls = await asyncio.to_thread(_trust, settings.ca_file) if settings.ca_file else None
+        tls = await asyncio.to_thread(_trust, settings.ca_file)
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session:
             if access is not None:
                 document = await _get(session, f"{access.server}{DISCOVERY}", access)
@@ -178,15 +179,14 @@ class TokenIssuer:
             }
 
 
-def _trust(ca_file: str) -> ssl.SSLContext:
-    """Return a context that trusts only the CAs in a file. Raises TokenIssuerError."""
+def _trust(ca_file: str | None) -> ssl.SSLContext:
+    """Return a context that trusts only the CAs in a file, or else the system's. Raises TokenIssuerError."""
     try:
-        context = ssl.create_default_context(cafile=ca_file)
+        return client_context(ca_file)
     except OSError as error:
         raise TokenIssuerError(
             f"{ca_file} (sasl_oauthbearer_ca_file) must hold PEM certificates: {error}"
         ) from None
-    return verify_like_kubectl(context)  # The issuer may be an API server.
 
 
 async def _get(

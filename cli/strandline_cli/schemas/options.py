@@ -6,7 +6,6 @@ import base64
 import functools
 import re
 import ssl
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -15,11 +14,13 @@ from urllib.parse import urlsplit
 import click
 
 from strandline_cli.client import settings as client_settings
+from strandline_cli.client.protocol import security
 from strandline_cli.output import warn
 from strandline_cli.schemas.codec import Codec
 from strandline_cli.schemas.key_types import KEY_TYPES
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.registry import Registry
+from strandline_cluster.tls import client_context
 
 Command = Callable[..., Any]
 _PREFIX: Final = "schema.registry."
@@ -129,25 +130,17 @@ def _authorization(values: dict[str, str]) -> str | None:
 
 def _tls_context(values: dict[str, str]) -> ssl.SSLContext:
     """Return a context that verifies the registry's certificate and host name. Raises ValueError."""
-    authority, certificate, key = (values.get(name) or None for name in _TLS_FILES)
     try:
-        context = ssl.create_default_context(cafile=authority, cadata=values.get("ssl.ca.pem") or None)
+        context = client_context(values.get("ssl.ca.location"), values.get("ssl.ca.pem"))
     except OSError as error:
         raise ValueError(f"ssl.ca.location: {error.strerror}; name a PEM file with certificates") from None
-    # Without a password, OpenSSL would prompt for one.
-    password = values.get("ssl.key.password", "")
     try:
-        if certificate:
-            context.load_cert_chain(certificate, key, password)
-        elif "ssl.certificate.pem" in values:
-            # Python loads a key only from a file. Only the user can read this one.
-            with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
-                file.write(f"{values['ssl.certificate.pem']}\n{values.get('ssl.key.pem', '')}")
-                file.flush()
-                context.load_cert_chain(file.name, password=password)
-    except OSError as error:
+        if chain := security.read_pem(values, "ssl.certificate"):
+            key = security.read_pem(values, "ssl.key") or chain
+            security.load_certificate(context, chain, key, values.get("ssl.key.password"))
+    except (OSError, ValueError) as error:
         raise ValueError(
-            f"the client certificate cannot be loaded ({error.strerror}); check ssl.certificate.location, "
+            f"the client certificate cannot be loaded ({error}); check ssl.certificate.location, "
             "ssl.key.location and ssl.key.password"
         ) from None
     return context

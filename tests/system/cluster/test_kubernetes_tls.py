@@ -16,6 +16,8 @@ from tests.harness.cluster.support import run
 from tests.harness.net.certificates import Authority
 
 from strandline_broker.authentication.token_issuer import _trust
+from strandline_cli.client.protocol import security
+from strandline_cli.schemas.options import _tls_context
 from strandline_cluster.kubernetes_access import (
     Access,
     from_kubeconfig,
@@ -109,6 +111,8 @@ def test_every_client_accepts_a_ca_without_key_identifiers(tmp_path, monkeypatch
         from_kubeconfig(kubeconfig).tls,
         Connection.of(info).as_ssl_context(),
         _trust(ca),
+        _tls_context({"ssl.ca.location": ca}),
+        security.load({"security.protocol": "SSL", "ssl.ca.location": ca}).tls,
     ):
         handshake(client, server, "localhost")
         with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):

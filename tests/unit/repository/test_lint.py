@@ -48,6 +48,13 @@ def test_private_members(check):
     assert check(source_rules.private_members, files) == [f"{folder}/a.py:3"]
 
 
+def test_tls_contexts(check):
+    files = dict.fromkeys(
+        (f"{PACKAGE}/a.py", "cluster/strandline_cluster/tls.py"), "ssl.create_default_context()\n"
+    )
+    assert check(source_rules.tls_contexts, files) == [f"{PACKAGE}/a.py:1"]
+
+
 def test_unused_modules(check):
     files = {
         f"{PACKAGE}/__init__.py": "from strandline_broker import imported\nLAZY = 'named'\n",

@@ -35,7 +35,8 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _LOGIN_TIMEOUT_S: Final = 20.0
 """Covers TLS and SASL, which are slow on a broker that has just started."""
 _MAX_REQUEST_S: Final = 120.0
-_MAX_RESPONSE_BYTES: Final = 128 << 20
+_MAX_RESPONSE_BYTES: Final = 272 << 20
+"""Room for the largest batch that a broker can accept, 256 MiB, and for the rest of a Fetch response."""
 _MAX_IDLE_PER_BROKER: Final = 8
 _MAX_IDLE_S: Final = 120.0
 _RECONNECT_BACKOFF_S: Final = 0.5

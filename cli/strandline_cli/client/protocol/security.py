@@ -20,6 +20,7 @@ from typing import Final
 from urllib.parse import quote_plus, unquote, urlencode, urlsplit
 
 from strandline_cli.errors import CommandError
+from strandline_cluster.tls import client_context
 
 _UNSUPPORTED: Final = ("ssl.curves.list", "ssl.sigalgs.list", "ssl.engine.location", "ssl.providers")
 _OAUTH: Final = "sasl.oauthbearer."
@@ -71,18 +72,8 @@ def load(settings: Mapping[str, str]) -> Security:
 
 
 def _trusting(location: str | None, pem: str | None) -> ssl.SSLContext:
-    """Return a context that trusts these CAs, or the system's. Intermediate CAs are trust anchors, as in Java."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if pem:
-        context.load_verify_locations(cadata=pem)
-    elif not location or location == "probe":
-        context.load_default_certs()
-    elif Path(location).is_dir():
-        context.load_verify_locations(capath=location)
-    else:
-        context.load_verify_locations(cafile=location)
-    return context
+    """As in librdkafka, PEM text replaces the location, and `probe` selects the system's CAs."""
+    return client_context(None if pem or location == "probe" else location, pem)
 
 
 def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
@@ -102,18 +93,19 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
     elif ciphers:
         context.set_ciphers(ciphers)
-    chain, key = _pem(settings, "ssl.certificate"), _pem(settings, "ssl.key")
+    chain, key = read_pem(settings, "ssl.certificate"), read_pem(settings, "ssl.key")
     if chain and key:
-        _load_certificate(context, chain, key, settings.get("ssl.key.password"))
+        load_certificate(context, chain, key, settings.get("ssl.key.password"))
     return context
 
 
-def _pem(settings: Mapping[str, str], name: str) -> bytes:
+def read_pem(settings: Mapping[str, str], name: str) -> bytes:
+    """Return the text of `NAME.pem` or the file of `NAME.location`, which may both be unset. Raises OSError."""
     location = settings.get(f"{name}.location")
     return settings.get(f"{name}.pem", "").encode() or (Path(location).read_bytes() if location else b"")
 
 
-def _load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password: str | None) -> None:
+def load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password: str | None) -> None:
     """Load a client certificate. Python reads keys only from files, so the key is encrypted with a one-time password."""
     from cryptography.hazmat.primitives import serialization
 
