@@ -11,7 +11,7 @@ import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import parse_qs, unquote
 
 
 class FakeRegistry:
@@ -96,6 +96,37 @@ class FakeRegistry:
     def _version(self, subject: str, version: int) -> dict[str, Any]:
         schema_id = self.subjects[subject][version - 1]
         return {"subject": subject, "version": version, "id": schema_id, **self.schemas[schema_id - 1]}
+
+
+class ContextRegistry(FakeRegistry):
+    """A read-only registry with the contexts `.` and `.shop`. Like Confluent's, it looks for a plain subject in both."""
+
+    def __init__(self, *, reports_subject: bool) -> None:
+        super().__init__()
+        self._reports_subject = reports_subject
+        self._versions: dict[str, dict[str, Any]] = {}
+        self.denies_subjects = False
+
+    def add(self, subject: str, schema_id: int, schema: Any, *references: Any) -> None:
+        self._versions[subject] = {"id": schema_id, "schema": json.dumps(schema), "references": references}
+
+    def respond(self, target: str, sent: Any) -> tuple[int, Any]:
+        path, _, query = target.partition("?")
+        resource, *parts = map(unquote, path[1:].split("/"))
+        if resource == "contexts":
+            return 200, [".", ".shop"]
+        subject = parts[0] if resource == "subjects" else parse_qs(query).get("subject", [""])[0]
+        if subject and self.denies_subjects:
+            return 403, {}
+        for name in (subject, f":.shop:{subject}") if subject else self._versions:
+            version = self._versions.get(name)
+            if version and (resource == "subjects" or version["id"] == int(parts[1])):
+                if parts[-1] == "subjects":
+                    return 200, [name]
+                return 200, version | (
+                    {"subject": name} if resource == "subjects" or self._reports_subject else {}
+                )
+        return 404, {}
 
 
 def reference(name: str, subject: str) -> dict[str, Any]:

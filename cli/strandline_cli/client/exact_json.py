@@ -21,13 +21,27 @@ def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON number")
 
 
-_DECODER = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=_reject_constant)
+def _unique_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    members = {}
+    for name, value in pairs:
+        if name in members:
+            raise ValueError(f"an object has the name {name!r} twice")
+        members[name] = value
+    return members
 
 
-def loads(data: bytes) -> Any:
-    """Parse UTF-8 JSON, with a `Number` for each number. Raises ValueError."""
+_HOOKS: dict[str, Any] = {"parse_int": Number, "parse_float": Number, "parse_constant": _reject_constant}
+_DECODER = json.JSONDecoder(**_HOOKS)
+_UNIQUE_DECODER = json.JSONDecoder(**_HOOKS, object_pairs_hook=_unique_object)
+
+
+def loads(data: bytes, *, unique_names: bool = False) -> Any:
+    """Parse UTF-8 JSON, with a `Number` for each number. Raises ValueError.
+
+    If an object repeats a name, its last value applies, unless `unique_names` makes that an error.
+    """
     try:
-        return _DECODER.decode(data.decode())
+        return (_UNIQUE_DECODER if unique_names else _DECODER).decode(data.decode())
     except json.JSONDecodeError as error:
         raise ValueError(f"{error.msg} at column {error.colno}") from None
     except RecursionError:

@@ -173,7 +173,7 @@ def consume(
         raise click.UsageError("--follow and --to cannot be combined; remove one of them")
     if group and (key is not None or headers):
         warn(f"group {group} also commits the records that do not match; omit --group to keep its offsets")
-    decoder = Decoder(codec, key_type)
+    decoder = Decoder(codec, key_type, topic=topic)
     wanted = _record_filter(decoder, key, headers)
     start = start or Position(Kind.BEGINNING)
     # Reading from the end is useful only with --follow.

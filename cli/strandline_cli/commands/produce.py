@@ -518,7 +518,7 @@ def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> 
     from strandline_cluster.validation.schema import did_you_mean
 
     try:
-        found = exact_json.loads(line)
+        found = exact_json.loads(line, unique_names=bool(encoder and encoder.value_subject))
     except ValueError as error:
         raise InputError(
             f"is not a JSON object ({error}); --json expects one object per line, as `jq -c .` or `jq -c .[]` print"

@@ -133,11 +133,11 @@ class Search:
         }
 
 
-def decoder_for(codec: Codec | None, key_type: str | None) -> Decoder:
+def decoder_for(topic: str, codec: Codec | None, key_type: str | None) -> Decoder:
     """Return the decoder for one request. Raises ValueError."""
     if key_type is not None and key_type not in key_types.KEY_TYPES:
         raise ValueError(f"the key type must be one of {', '.join(key_types.KEY_TYPES)}")
-    return Decoder(codec, key_type, _MAX_OVERRUNS)
+    return Decoder(codec, key_type, _MAX_OVERRUNS, topic=topic)
 
 
 def parse_search(topic: str, body: Any, now_ms: int, codec: Codec | None = None) -> Search:
@@ -162,7 +162,7 @@ def parse_search(topic: str, body: Any, now_ms: int, codec: Codec | None = None)
     until = positions.parse(body["until"], now_ms) if "until" in body else None
     if until is not None and until.kind is not positions.Kind.TIME:
         raise ValueError("the end must be a time, such as 18:00, 2026-12-24 18:00 or 15m")
-    decoder = decoder_for(codec, body.get("keyType"))
+    decoder = decoder_for(topic, codec, body.get("keyType"))
     return Search(
         topic,
         positions.parse(body.get("from", "end"), now_ms),

@@ -219,7 +219,9 @@ class ConsoleServer:
     async def _decode_record(self, request: web.Request) -> tuple[Any, Part, Part]:
         """Return a record with its key and its value."""
         try:
-            decoder = records.decoder_for(self._codec, request.query.get("keyType"))
+            decoder = records.decoder_for(
+                request.match_info["name"], self._codec, request.query.get("keyType")
+            )
         except ValueError as error:
             raise web.HTTPBadRequest(text=str(error)) from None
         message = await self._read_record(request)

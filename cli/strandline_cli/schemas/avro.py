@@ -13,7 +13,7 @@ import math
 import re
 import struct
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -23,19 +23,20 @@ from fastavro.read import LOGICAL_READERS
 
 from strandline_cli.client import exact_json
 from strandline_cli.client.exact_json import Number
+from strandline_cli.schemas.avro_schema import DEFAULT, Parser, shown_name
 from strandline_cli.schemas.model import Schema, SchemaError
+from strandline_cli.schemas.scalars import from_base64, mismatch, to_float, unexpected
 
 _BITS: Final = {"int": 32, "long": 64}
 _NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
-_TIMES: Final[dict[str, Callable[[str], date | time]]] = {
-    "date": date.fromisoformat,
-    **dict.fromkeys(("time-millis", "time-micros"), time.fromisoformat),
-    **{
-        f"{zone}timestamp-{unit}": datetime.fromisoformat
-        for zone in ("", "local-")
-        for unit in ("millis", "micros")
-    },
-}
+_FRACTION_DIGITS: Final = {"millis": 3, "micros": 6, "nanos": 9}
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+# Python would take any character as the separator, and read the fraction of a minute as that of a second.
+_ISO_TIME: Final = re.compile(
+    r"(?P<whole>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)(?:[Tt _]\d\d(?::?\d\d(?P<seconds>:?\d\d)?)?)?)"
+    r"(?(seconds)(?:[.,](?P<fraction>\d+))?)(?P<zone> ?(?:[Zz]|[+-]\d\d(?::?[0-5]\d){0,2}))?",
+    re.ASCII,
+)
 # A value may fit several branches of a union. These branches could change it, so they are tried last, in this order.
 _LAST_BRANCHES: Final = {"bytes": 1, "fixed": 1, "double": 2, "float": 3}
 
@@ -50,23 +51,6 @@ def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
             return data
 
     return run
-
-
-def _mark_floats(schema: Any) -> Any:
-    """Return a schema in which each float has the logical type `float`, so that `_shorten_float` reads it."""
-    match schema:
-        case "float" | {"type": "float"}:
-            own = schema if isinstance(schema, dict) else {}
-            return {**own, "type": "float", "logicalType": "float"}
-        case list():
-            return [_mark_floats(branch) for branch in schema]
-        case {"type": "record" | "error", "fields": fields}:
-            return {**schema, "fields": [{**field, "type": _mark_floats(field["type"])} for field in fields]}
-        case dict():
-            return schema | {
-                name: _mark_floats(schema[name]) for name in ("items", "values") if name in schema
-            }
-    return schema
 
 
 def _shorten_float(value: float, *_: Any) -> float:
@@ -88,8 +72,8 @@ def _read_time(units: int, schema: Any, *_: Any) -> time | int:
     return moment.time() if moment.date() == date.min else units
 
 
-# fastavro changes the spelling of a UUID, and converts the months of a duration to days.
-for _name in ("string-uuid", "fixed-duration"):
+# These values are shown as they are stored. fastavro would change the spelling of a UUID.
+for _name in ("string-uuid", "fixed-uuid", "long-timestamp-nanos", "long-local-timestamp-nanos"):
     LOGICAL_READERS.pop(_name, None)
 LOGICAL_READERS["float-float"] = _shorten_float
 LOGICAL_READERS.update(dict.fromkeys(("bytes-decimal", "fixed-decimal"), _read_decimal))
@@ -101,23 +85,18 @@ class Avro:
     """See `Format`."""
 
     def __init__(self, schema: Schema) -> None:
-        self._named: dict[str, Any] = {}
+        parser = Parser()
         for _, text in schema.references:
-            self._parse(json.loads(text))
-        # Only a record keeps the named types after parsing. A record of one field has the same encoding as that field.
-        field = {"name": "value", "type": json.loads(schema.text)}
-        wrapper = {"type": "record", "name": "strandline_wrapper", "fields": [field]}
-        self._wrapper = self._parse(wrapper)
+            parser.parse(text)
+        self._wrapper = parser.parse(schema.text)
+        self._named = parser.named
         self._root: Any = self._resolve(self._wrapper["fields"][0]["type"])
-
-    def _parse(self, schema: Any) -> Any:
-        # Registries have accepted invalid defaults, such as null for a string. Decoding needs no defaults.
-        return fastavro.parse_schema(_mark_floats(schema), self._named, _ignore_default_error=True)
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""
         if self._is_raw:
-            return exact_json.dumps(_to_json(data)), ""
+            value = _read_decimal(data, self._root) if "logicalType" in self._root else data
+            return exact_json.dumps(_to_json(value)), ""
         stream = io.BytesIO(data)
         try:
             record: Any = fastavro.schemaless_reader(
@@ -130,11 +109,11 @@ class Avro:
                 f"{extra} {'byte follows' if extra == 1 else 'bytes follow'} the end of the data"
             )
         name = self._root.get("name", "") if isinstance(self._root, dict) else ""
-        return exact_json.dumps(_to_json(record["value"])), name
+        return exact_json.dumps(_to_json(record["value"])), shown_name(name)
 
     def encode(self, text: bytes, message: str) -> bytes:
         """See `Format.encode`."""
-        value = self._convert(exact_json.loads(text), self._root, "", is_default=False)
+        value = self._convert(exact_json.loads(text, unique_names=True), self._root, "", is_default=False)
         if self._is_raw:
             return bytes(value)
         stream = io.BytesIO()
@@ -143,8 +122,8 @@ class Avro:
 
     @property
     def _is_raw(self) -> bool:
-        """Whether the schema is `bytes`, for which Confluent's serializers write no length."""
-        return bool(self._root == {"type": "bytes"})
+        """Whether the schema is `bytes`, with any logical type, for which Confluent's serializers write no length."""
+        return isinstance(self._root, dict) and self._root["type"] == "bytes"
 
     def _resolve(self, schema: Any) -> Any:
         """Return a union as a list, and any other type as its definition."""
@@ -171,24 +150,26 @@ class Avro:
         try:
             return _scalar(value, schema, is_default=is_default)
         except (ValueError, ArithmeticError):
-            raise _mismatch(path, f"expected {_describe(schema)}, not {_excerpt(value)}") from None
+            raise unexpected(path, _describe(schema), value) from None
 
     def _convert_record(self, value: dict[str, Any], schema: Any, path: str, *, is_default: bool) -> Any:
         fields = {field["name"]: field for field in schema["fields"]}
         for name in value.keys() - fields.keys():
-            raise _mismatch(path, f"{schema['name']} has no field {name!r}; it has {', '.join(fields)}")
+            raise mismatch(path, f"{_describe(schema)} has no field {name!r}; it has {', '.join(fields)}")
         record = {}
         for name, field in fields.items():
-            if name not in value and "default" not in field:
-                raise _mismatch(path, f"the field {name!r} is missing, and has no default")
-            given = value[name] if name in value else exact_json.loads(json.dumps(field["default"]).encode())
+            if name not in value and DEFAULT not in field:
+                raise mismatch(path, f"the field {name!r} is missing, and has no default")
+            given = value[name] if name in value else exact_json.loads(json.dumps(field[DEFAULT]).encode())
             record[name] = self._convert(
                 given, field["type"], f"{path}.{name}", is_default=is_default or name not in value
             )
         return record
 
     def _convert_union(self, value: Any, union: list[Any], path: str, *, is_default: bool) -> tuple[str, Any]:
-        branches = {branch.get("name", branch["type"]): branch for branch in map(self._resolve, union)}
+        branches = {
+            shown_name(branch.get("name", branch["type"])): branch for branch in map(self._resolve, union)
+        }
         attempts = [(name, value) for name in branches if (name == "null") == (value is None)]
         if not is_default:
             attempts.sort(key=lambda attempt: _LAST_BRANCHES.get(branches[attempt[0]]["type"], 0))
@@ -199,12 +180,13 @@ class Avro:
         errors = []
         for name, given in attempts:
             try:
-                return name, self._convert(given, branches[name], path, is_default=is_default)
+                branch = branches[name]
+                return branch.get("name", name), self._convert(given, branch, path, is_default=is_default)
             except SchemaError as error:
                 errors.append(error)
         if len(errors) == 1 or (errors and attempts[0][1] is not value):
             raise errors[0]
-        raise _mismatch(path, f"expected {' or '.join(branches)}, not {_excerpt(value)}")
+        raise unexpected(path, " or ".join(branches), value)
 
 
 def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:
@@ -214,27 +196,42 @@ def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:
     if (kind == "null" and value is None) or (kind == "boolean" and isinstance(value, bool)):
         return value
     if isinstance(value, str) and (kind == "string" or (kind == "enum" and value in schema["symbols"])):
-        if logical == "uuid":
+        if logical == "uuid" and not is_default:
             UUID(value)
         return value
-    if kind in _BITS and digits and -(1 << _BITS[kind] - 1) <= int(digits) < 1 << _BITS[kind] - 1:
-        return int(digits)
-    if kind in _BITS and logical in _TIMES and isinstance(value, str) and not value.isdigit():
-        moment = _TIMES[logical](value)
-        fraction = re.search(r"[.,]([0-9]*[1-9])", value)
-        is_exact = fraction is None or len(fraction[1]) <= (3 if logical.endswith("millis") else 6)
-        if is_exact and (getattr(moment, "tzinfo", None) is not None) == logical.startswith("timestamp"):
-            return moment
-    if kind in ("float", "double") and (value in _NOT_FINITE or (digits and math.isfinite(float(digits)))):
-        struct.pack("<f" if kind == "float" else "<d", float(digits or value))  # checks the range
-        return float(digits or value)
-    if kind in ("bytes", "fixed") and logical == "decimal" and not is_default:
+    if kind in _BITS and (digits or (logical and isinstance(value, str) and not value.isdigit())):
+        number = int(digits) if digits else _time_units(value, logical)
+        if -(1 << _BITS[kind] - 1) <= number < 1 << _BITS[kind] - 1:
+            return number
+    if kind in ("float", "double") and (digits or value in _NOT_FINITE):
+        return to_float(digits or value, is_single=kind == "float")
+    if logical == "decimal" and not is_default:
         return _decimal(digits or value, schema)
     if kind in ("bytes", "fixed") and isinstance(value, str):
-        data = value.encode("latin-1") if is_default else base64.b64decode(value, validate=True)
+        if is_default:
+            data = value.encode("latin-1")
+        else:
+            data = UUID(value).bytes if logical == "uuid" and "-" in value else from_base64(value)
         if len(data) == schema.get("size", len(data)):
             return data
     raise ValueError(kind)
+
+
+def _time_units(text: str, logical: str) -> int:
+    """Return a date or time in ISO 8601 as the number that Avro stores. Raises ValueError instead of rounding."""
+    if logical == "date":
+        return (date.fromisoformat(text) - _EPOCH.date()).days
+    kind, _, unit = logical.rpartition("-")
+    match = _ISO_TIME.fullmatch(f"1970-01-01T{text.removeprefix('T')}" if kind == "time" else text)
+    if match is None:
+        raise ValueError(text)
+    zone, fraction = (match["zone"] or "").strip().upper(), (match["fraction"] or "").rstrip("0")
+    moment, places = datetime.fromisoformat(match["whole"] + zone), _FRACTION_DIGITS[unit]
+    needs_zone = kind == "timestamp"
+    if len(fraction) > places or bool(zone) != needs_zone or bool(moment.tzinfo) != needs_zone:
+        raise ValueError(text)
+    seconds = (moment.replace(tzinfo=moment.tzinfo or UTC) - _EPOCH) // timedelta(seconds=1)
+    return int(seconds * 10**places) + int(fraction.ljust(places, "0"))
 
 
 def _decimal(digits: Any, schema: Any) -> bytes:
@@ -243,7 +240,7 @@ def _decimal(digits: Any, schema: Any) -> bytes:
         raise ValueError(digits)
     numerator, denominator = Decimal(digits).as_integer_ratio()
     unscaled, remainder = divmod(numerator * 10 ** schema.get("scale", 0), denominator)
-    if remainder or abs(unscaled) >= 10 ** schema["precision"]:
+    if remainder or len(str(abs(unscaled))) > schema.get("precision", math.inf):
         raise ValueError(digits)
     size = (unscaled + (unscaled < 0)).bit_length() // 8 + 1
     return int(unscaled).to_bytes(schema.get("size", size), signed=True)
@@ -254,22 +251,14 @@ def _describe(schema: Any) -> str:
     if kind == "enum":
         return f"one of {', '.join(schema['symbols'])}"
     if logical == "decimal":
-        return f"a decimal with precision {schema.get('precision')} and scale {schema.get('scale', 0)}"
-    if logical in _TIMES:
+        return f"a decimal with precision {schema.get('precision', 'unlimited')} and scale {schema.get('scale', 0)}"
+    if kind in _BITS and logical:
         return (
             f"{logical} as a number or in ISO 8601{' with a zone' if logical.startswith('timestamp') else ''}"
         )
     if kind in ("bytes", "fixed"):
         return f"{schema.get('size', '')} bytes in Base64".strip()
-    return str(schema.get("name") or logical or kind)
-
-
-def _excerpt(value: Any) -> str:
-    return exact_json.dumps(value).decode()[:60]
-
-
-def _mismatch(path: str, text: str) -> SchemaError:
-    return SchemaError(f"{path[1:]}: {text}" if path else text)
+    return shown_name(schema.get("name") or logical or kind)
 
 
 def _to_json(value: Any) -> Any:
@@ -280,7 +269,7 @@ def _to_json(value: Any) -> Any:
         case list():
             return [_to_json(item) for item in value]
         case tuple():
-            return {value[0]: _to_json(value[1])}
+            return {shown_name(value[0]): _to_json(value[1])}
         case bytes():
             return base64.b64encode(value).decode()
         case Decimal():

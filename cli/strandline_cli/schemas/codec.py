@@ -26,6 +26,13 @@ _RETRY_S: Final = 30.0
 _HEADER_BYTES: Final = 5
 
 
+class _Lookup(NamedTuple):
+    """Identifies a schema. The id alone does not, because each context of a registry has its own ids."""
+
+    schema_id: int
+    subject: str
+
+
 class Decoded(NamedTuple):
     """A key or value as JSON."""
 
@@ -49,9 +56,9 @@ class Codec:
         self.registry = registry
         self._lock = threading.Lock()
         self._worker = _Worker()
-        self._schemas: dict[int, Schema] = {}
-        # The reason and the time of the next attempt, by schema id. None stands for the whole registry.
-        self._failures: dict[int | None, tuple[str, float]] = {}
+        self._schemas: dict[_Lookup, Schema] = {}
+        # The reason and the time of the next attempt. None stands for the whole registry.
+        self._failures: dict[_Lookup | None, tuple[str, float]] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -59,17 +66,18 @@ class Codec:
     def __exit__(self, *_: object) -> None:
         self._worker.stop()
 
-    def decode(self, data: bytes) -> Decoded:
-        """Decode a key or value with the schema that it names."""
+    def decode(self, data: bytes, subject: str = "") -> Decoded:
+        """Decode a key or value with the schema that it names. `subject` selects the registry's context."""
         schema_id = schema_id_of(data)
         if schema_id is None:
             raise SchemaError("it does not begin with a schema id")
         _check_size(data)
         with self._lock:
-            schema = self._schemas.get(schema_id) or self._look_up(schema_id)
-            self._worker.load(schema)
+            lookup = _Lookup(schema_id, subject)
+            schema = self._schemas.get(lookup) or self._look_up(lookup)
+            handle = self._worker.load(schema)
             try:
-                text, name = self._worker.call(RECORD_CPU_S, "decode", schema_id, data[_HEADER_BYTES:])
+                text, name = self._worker.call(RECORD_CPU_S, "decode", handle, data[_HEADER_BYTES:])
             except SchemaError as error:
                 raise type(error)(f"schema {schema_id} cannot decode it: {error}") from None
         return Decoded(text, {"id": schema_id, "type": schema.type, **({"name": name} if name else {})})
@@ -83,27 +91,27 @@ class Codec:
         """Encode a JSON text. `message` names a Protobuf message other than the schema's first one."""
         _check_size(text)
         with self._lock:
-            self._worker.load(schema)
-            data: bytes = self._worker.call(RECORD_CPU_S, "encode", schema.id, text, message)
+            handle = self._worker.load(schema)
+            data: bytes = self._worker.call(RECORD_CPU_S, "encode", handle, text, message)
         return b"\0" + schema.id.to_bytes(4) + data
 
-    def _look_up(self, schema_id: int) -> Schema:
-        for scope in (None, schema_id):
+    def _look_up(self, lookup: _Lookup) -> Schema:
+        for scope in (None, lookup):
             reason, retry_at = self._failures.get(scope, ("", 0.0))
             if reason and time.monotonic() < retry_at:
                 raise SchemaError(reason)
         if len(self._failures) >= _MAX_FAILURES:
             self._failures.clear()
         try:
-            schema = self.registry.by_id(schema_id)
+            schema = self.registry.by_id(*lookup)
             self._worker.load(schema)
         except SchemaError as error:
-            scope = None if isinstance(error, UnavailableError) else schema_id
+            scope = None if isinstance(error, UnavailableError) else lookup
             self._failures[scope] = str(error), time.monotonic() + _RETRY_S
             raise
         if len(self._schemas) >= _MAX_SCHEMAS:
             del self._schemas[next(iter(self._schemas))]
-        self._schemas[schema_id] = schema
+        self._schemas[lookup] = schema
         return schema
 
 
@@ -117,21 +125,23 @@ class _Worker:
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
-        self._loaded: set[int] = set()
+        self._loaded: dict[Schema, int] = {}
 
-    def load(self, schema: Schema) -> None:
-        """Compile a schema in the process, unless it is there already."""
-        if schema.id in self._loaded:
-            return
+    def load(self, schema: Schema) -> int:
+        """Compile a schema in the process, unless it is there already, and return its handle for `call`."""
+        if schema in self._loaded:
+            return self._loaded[schema]
         if len(self._loaded) >= _MAX_SCHEMAS:
             self.stop()
+        handle = len(self._loaded)
         # A worker that is killed cannot remove a directory of its own.
         with tempfile.TemporaryDirectory(prefix="strandline-schema-") as scratch:
             try:
-                self.call(SCHEMA_CPU_S, "load", schema.id, tuple(schema), scratch)
+                self.call(SCHEMA_CPU_S, "load", handle, tuple(schema), scratch)
             except SchemaError as error:
                 raise type(error)(f"schema {schema.id} cannot be used: {error}") from None
-        self._loaded.add(schema.id)
+        self._loaded[schema] = handle
+        return handle
 
     def call(self, cpu_s: float, *request: Any) -> Any:
         """Return the result of a request; see `worker`. Raises SchemaError."""

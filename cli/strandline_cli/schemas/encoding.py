@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -115,6 +116,9 @@ def encoder_options(command: Command) -> Command:
         name = f"{options['topic']}-value" if subject is None else subject
         values = _open_subject(codec, name, schema_version, message or "")
         keys = None if key_subject is None else _open_subject(codec, key_subject, None, "")
+        _warn_of_other_context(values, f"{options['topic']}-value")
+        if keys is not None:
+            _warn_of_other_context(keys, f"{options['topic']}-key")
         return command(encoder=Encoder(values, keys, key_type), **options)
 
     decorated: Command = run
@@ -134,6 +138,19 @@ def encoder_options(command: Command) -> Command:
     ):
         decorated = option(decorated)
     return decorated
+
+
+def _warn_of_other_context(chosen: Subject, topic_subject: str) -> None:
+    """Warn if consumers, which look up an id under the topic's subject, get another schema than the chosen one."""
+    if chosen.name == topic_subject:
+        return
+    # Consumers cannot decode wrongly with a schema that they do not find.
+    with contextlib.suppress(SchemaError):
+        if chosen.codec.registry.by_id(chosen.schema.id, topic_subject) != chosen.schema:
+            warn(
+                f"id {chosen.schema.id} means another schema for {topic_subject} than for {chosen.name}; consumers must "
+                "select that subject's context, with /contexts/NAME at the end of the registry's URL"
+            )
 
 
 def _open_subject(codec: Codec, name: str, version: int | None, message: str) -> Subject:

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import functools
 import json
-from decimal import Decimal
-from typing import Any
+import re
+from decimal import Decimal, localcontext
+from typing import Any, Final
 from urllib.parse import urljoin
 
 from strandline_cli.client import exact_json
+from strandline_cli.schemas.json_patterns import translate_patterns
 from strandline_cli.schemas.model import Schema, SchemaError
+
+_MAX_QUOTIENT_DIGITS: Final = 1000
+"""`multipleOf` divides exactly, which fails if the quotient has more digits than this."""
 
 
 class JsonSchema:
@@ -27,9 +32,14 @@ class JsonSchema:
         from jsonschema.exceptions import best_match
         from referencing.exceptions import Unresolvable
 
-        data = _compact(text)
+        data = _compact(text, unique_names=True)
         try:
-            error = best_match(self._validator.iter_errors(_loads(data)))
+            with localcontext(prec=_MAX_QUOTIENT_DIGITS):
+                error = best_match(self._validator.iter_errors(_loads(data)))
+        except re.error as unsupported:
+            raise SchemaError(
+                f"the pattern {unsupported.pattern!r} is not supported ({unsupported.msg})"
+            ) from None
         except Unresolvable as unresolvable:
             raise SchemaError(
                 f"$ref {unresolvable.ref} is not among the schema's references, and URLs are not fetched"
@@ -49,20 +59,20 @@ class JsonSchema:
             dialect = contents.get("$schema", "") if isinstance(contents, dict) else ""
             return specification_with(dialect, default=DRAFT7).create_resource(contents)
 
-        root = _loads(self._schema.text)
+        root = translate_patterns(_loads(self._schema.text))
         base = resource(root).id() or ""
         # A registry without a `retrieve` function never opens a URL or a file.
         registry: Registry[Any] = Registry().with_resources(
-            (uri, resource(_loads(text)))
+            (uri, resource(translate_patterns(_loads(text))))
             for name, text in self._schema.references
             for uri in {name, urljoin(base, name)}
         )
         return validators.validator_for(root, default=Draft7Validator)(root, registry=registry)
 
 
-def _compact(text: bytes) -> bytes:
+def _compact(text: bytes, *, unique_names: bool = False) -> bytes:
     try:
-        return exact_json.dumps(exact_json.loads(text))
+        return exact_json.dumps(exact_json.loads(text, unique_names=unique_names))
     except ValueError as error:
         raise SchemaError(f"it is not valid JSON ({error})") from None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
 AVRO: Final = "AVRO"
@@ -24,7 +23,7 @@ class Schema(NamedTuple):
     id: int
     type: str
     text: str
-    references: Sequence[tuple[str, str]] = ()
+    references: tuple[tuple[str, str], ...] = ()
     """The name and text of all direct and indirect references. Each follows the schemas that it references."""
 
 

@@ -1,7 +1,5 @@
 """Protobuf, in its standard JSON mapping with the field names of the schema. That mapping writes 64-bit numbers as strings.
 
-Registries serve `.proto` text. Not all of them can serve descriptors instead, so `protoc` compiles the text here.
-
 The data begins with the path to its message in the schema: a count and that many indexes, as zigzag varints. A count of
 zero stands for the first message. The indexes count the messages that the text declares, as Confluent's Java client does.
 """
@@ -9,42 +7,16 @@ zero stands for the first message. The indexes count the messages that the text 
 from __future__ import annotations
 
 import io
-import json
-import os
-import re
 from collections.abc import Iterable, Iterator
-from decimal import Decimal
-from importlib import resources
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
-from grpc_tools import protoc
+from google.protobuf import descriptor_pool, json_format, message_factory
 
 from strandline_cli.client import exact_json
 from strandline_cli.schemas.model import Schema, SchemaError
-
-_ROOT: Final = "strandline-root.proto"
-_FILE_NAME: Final = re.compile(r"\w[\w.-]*(/\w[\w.-]*)*", re.ASCII)
-_TOKEN: Final = re.compile(
-    r"""//[^\n]*|/\*.*?\*/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|\w+|\S""", re.DOTALL
-)
-# Confluent's registry spells out the entry type of a map, which protoc rejects. An option without effect marks it instead.
-_MAP_ENTRY: Final = re.compile(r"\boption\s+map_entry\s*=\s*true\s*;")
-_MAP_MARKER: Final = "option no_standard_descriptor_accessor = true;"
-# Registries know Google's and Confluent's files without a reference. Source of the field numbers: confluent-kafka 2.16.
-_CONFLUENT: Final = {
-    "confluent/meta.proto": """syntax = "proto3"; package confluent; import "google/protobuf/descriptor.proto";
-        message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
-        message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }
-        extend google.protobuf.FileOptions { Meta file_meta = 1088; }
-        extend google.protobuf.MessageOptions { Meta message_meta = 1088; }
-        extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
-        extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
-        extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }""",
-    "confluent/type/decimal.proto": """syntax = "proto3"; package confluent.type;
-        message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }""",
-}
+from strandline_cli.schemas.proto_compiler import adapt_to_runtime, compile_files
+from strandline_cli.schemas.proto_values import checked_message
 
 
 class Protobuf:
@@ -52,16 +24,14 @@ class Protobuf:
 
     def __init__(self, schema: Schema, scratch: Path) -> None:
         self._pool = descriptor_pool.DescriptorPool()
-        files = _compile(_sources(schema), scratch)
+        files = compile_files(schema, scratch)
         root = files[-1]
-        self._names = {path: name for path, name, _ in _messages(root.message_type, root.package)}
+        self._names = dict(_messages(root.message_type, root.package))
         # Other clients take the indexes from a descriptor, in which the entry type of each map is a nested message.
         compiled = _messages(root.message_type, root.package, counts_maps=True)
-        self._readable = {path: name for path, name, _ in compiled} | self._names
+        self._readable = dict(compiled) | self._names
+        adapt_to_runtime(files)
         for file in files:
-            for _, _, message in _messages(file.message_type, file.package):
-                if message.options.no_standard_descriptor_accessor and message.name.endswith("Entry"):
-                    message.options.map_entry = True
             self._pool.Add(file)
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
@@ -95,24 +65,14 @@ class Protobuf:
         path = paths[0] if message else (0,)
         if path not in self._names:
             raise SchemaError("the schema has no message")
-        name, value = self._names[path], json.loads(text, parse_float=_parse_float)
-        # The library would read an empty array or string as a message without fields.
-        if not isinstance(value, dict) and not name.startswith("google.protobuf."):
-            raise SchemaError(f"expected {name} as a JSON object")
-        parsed = json_format.ParseDict(value, self._new_message(name), descriptor_pool=self._pool)
+        parsed = self._new_message(self._names[path])
+        value = checked_message(exact_json.loads(text, unique_names=True), parsed.DESCRIPTOR, "")
+        json_format.ParseDict(value, parsed, descriptor_pool=self._pool)
         indexes = (0,) if path == (0,) else (len(path), *path)
         return b"".join(map(_index_bytes, indexes)) + bytes(parsed.SerializeToString())
 
     def _new_message(self, name: str) -> Any:
         return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))()
-
-
-def _parse_float(digits: str) -> float | int:
-    """Parse a number with a point or an exponent. A float would round a 64-bit integer that is written this way."""
-    number = float(digits)
-    if 2**53 <= abs(number) <= 2**64 and (exact := Decimal(digits)) == int(exact):
-        return int(exact)
-    return number
 
 
 def _in_schema_order(found: Any, descriptor: Any) -> Any:
@@ -124,8 +84,8 @@ def _in_schema_order(found: Any, descriptor: Any) -> Any:
 
 def _messages(
     messages: Iterable[Any], scope: str, path: tuple[int, ...] = (), *, counts_maps: bool = False
-) -> Iterator[tuple[tuple[int, ...], str, Any]]:
-    """Yield the indexes, the full name and the descriptor of each message, including nested ones.
+) -> Iterator[tuple[tuple[int, ...], str]]:
+    """Yield the indexes and the full name of each message, including nested ones.
 
     The entry types that protoc adds for maps are omitted, and have an index only with `counts_maps`.
     """
@@ -134,7 +94,7 @@ def _messages(
         if message.options.map_entry:
             continue
         name = f"{scope}.{message.name}".lstrip(".")
-        yield (*path, index), name, message
+        yield (*path, index), name
         yield from _messages(message.nested_type, name, (*path, index), counts_maps=counts_maps)
 
 
@@ -157,65 +117,3 @@ def _index_bytes(index: int) -> bytes:
         data.append(value & 0x7F | 0x80)
         value >>= 7
     return bytes([*data, value])
-
-
-def _sources(schema: Schema) -> dict[str, str]:
-    """Return the text of each file that the schema needs, so that protoc has no reason to look for one elsewhere."""
-    references, sources, pending = dict(schema.references), {_ROOT: schema.text}, [schema.text]
-    while pending:
-        for name in _imports(pending.pop()):
-            if not _FILE_NAME.fullmatch(name):
-                raise SchemaError(f"the import {name!r} is not a relative file name")
-            if name not in sources:
-                sources[name] = references[name] if name in references else _built_in(name)
-                pending.append(sources[name])
-    return sources
-
-
-def _imports(text: str) -> Iterator[str]:
-    tokens = [token for token in _TOKEN.findall(text) if not token.startswith(("//", "/*"))]
-    name: str | None = None
-    for token in tokens:
-        if name is not None and token[0] in "\"'":
-            name += token[1:-1]  # Adjacent strings are one string.
-        elif name is None or name or token not in ("public", "weak", "option"):
-            if name:
-                yield name
-            name = "" if token == "import" else None  # noqa: S105 - not a password
-
-
-def _built_in(name: str) -> str:
-    if name in _CONFLUENT:
-        return _CONFLUENT[name]
-    file = None
-    if re.fullmatch(r"google/protobuf/\w+\.proto", name):
-        file = resources.files("grpc_tools") / "_proto" / name
-    elif re.fullmatch(r"google/type/\w+\.proto", name):
-        file = resources.files("google.type") / Path(name).name
-    if file is None or not file.is_file():
-        raise SchemaError(f"the import {name!r} is not among its references")
-    return file.read_text("utf-8")
-
-
-def _compile(sources: dict[str, str], scratch: Path) -> list[Any]:
-    """Return the descriptors of all files. Each follows its imports, so the root is the last one."""
-    folder, output, log = scratch / "sources", scratch / "descriptors", scratch / "log"
-    for name, text in sources.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(_MAP_ENTRY.sub(_MAP_MARKER, text), "utf-8")
-    stderr = os.dup(2)
-    try:
-        with log.open("wb") as file:
-            os.dup2(file.fileno(), 2)
-        status = protoc.main(
-            ["protoc", f"--proto_path={folder}", "--include_imports", f"--descriptor_set_out={output}", _ROOT]
-        )
-    finally:
-        os.dup2(stderr, 2)
-        os.close(stderr)
-    if status:
-        errors = re.findall(r"(?m)^\S+:\d+:\d+: (?!warning).*", text := log.read_text("utf-8", "replace"))
-        raise SchemaError(
-            (errors[0] if errors else text).replace(f"{folder}/", "").replace(f"{_ROOT}:", "line ")
-        )
-    return list(descriptor_pb2.FileDescriptorSet.FromString(output.read_bytes()).file)

@@ -35,13 +35,19 @@ class Part(NamedTuple):
 
 
 class Decoder:
-    """Decodes the records of one command or request. Without a codec and a key type, it changes nothing."""
+    """Decodes the records of a topic for one command or request. Without a codec and a key type, it changes nothing."""
 
     def __init__(
-        self, codec: Codec | None = None, key_type: str | None = None, max_overruns: int | None = None
+        self,
+        codec: Codec | None = None,
+        key_type: str | None = None,
+        max_overruns: int | None = None,
+        *,
+        topic: str = "",
     ) -> None:
         """After `max_overruns` records of a schema have exceeded a limit, its other records are not decoded."""
         self._codec = codec
+        self._topic = topic
         self.key_type = key_type
         self.is_active = codec is not None or key_type is not None
         self._max_overruns = max_overruns
@@ -59,7 +65,7 @@ class Decoder:
         ):
             return Part(data)
         if self.key_type is None:
-            part = self.value(data)
+            part = self._decode(data, f"{self._topic}-key")
             if part.error and len(data) in (4, 8, 16):
                 return part._replace(error=f"{part.error}; if it is a number or a UUID, choose its key type")
             return part
@@ -70,13 +76,16 @@ class Decoder:
 
     def value(self, data: bytes | None) -> Part:
         """Decode a value."""
+        return self._decode(data, f"{self._topic}-value")
+
+    def _decode(self, data: bytes | None, subject: str) -> Part:
         if self._codec is None or data is None:
             return Part(data)
         schema_id = schema_id_of(data)
         if self._overruns[schema_id] == self._max_overruns:
             return Part(data, error=f"other records with schema {schema_id} exceeded the limits of decoding")
         try:
-            return Part(data, *self._codec.decode(data))
+            return Part(data, *self._codec.decode(data, subject if self._topic else ""))
         except SchemaError as error:
             if isinstance(error, LimitError) and self._max_overruns is not None:
                 self._overruns[schema_id] += 1

@@ -1,7 +1,12 @@
-"""Reads schemas from a registry with Confluent's REST API. It sends only GET requests, and only to the user's URL."""
+"""Reads schemas from a registry with Confluent's REST API. It sends only GET requests, and only to the user's URL.
+
+A registry may have several contexts, each with its own ids and subjects. A subject's name selects one with a prefix, as in
+`:.shop:orders-value`. An id alone selects the default context, so each lookup also names a subject.
+"""
 
 from __future__ import annotations
 
+import re
 import ssl
 import time
 from collections.abc import Mapping
@@ -15,11 +20,20 @@ MAX_SCHEMA_BYTES: Final = 4 << 20
 MAX_REFERENCES: Final = 100
 TIMEOUT_S: Final = 15.0
 """The timeout for a schema together with its references."""
+_CONTEXT: Final = re.compile(r":\.[^:]*:")
 _CREDENTIALS: Final = "check basic.auth.user.info in the file of --schema-registry-properties"
 
 
 class UnavailableError(SchemaError):
     """The registry cannot be used now, whichever schema is requested."""
+
+
+class _RejectedError(SchemaError):
+    """The registry lacks a resource, denies access to it, or does not support the request."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class Registry:
@@ -43,11 +57,27 @@ class Registry:
         except SchemaError:
             pass  # The schema need not exist, and the user need not have access to it.
 
-    def by_id(self, schema_id: int) -> Schema:
-        """Return the schema that a record names."""
+    def by_id(self, schema_id: int, subject: str = "") -> Schema:
+        """Return the schema with this id in the context that has it under `subject`, or else in the default context."""
         deadline = time.monotonic() + TIMEOUT_S
-        found = self._get(f"/schemas/ids/{schema_id}", f"schema {schema_id}", deadline)
-        return self._with_references(schema_id, found, deadline)
+        path, what = f"/schemas/ids/{schema_id}", f"schema {schema_id}"
+        query = f"?subject={quote(subject, safe='', errors='replace')}" if subject else ""
+        try:
+            response = self._get(path + query, what, deadline)
+        except _RejectedError as error:
+            # The records of a topic need not use the topic's subject. After a denial, though, the context is unknown.
+            if not query or (
+                error.status == 403 and len(self._get_names("/contexts", "contexts", deadline)) > 1
+            ):
+                raise
+            query, response = "", self._get(path, what, deadline)
+        if query and response.get("references") and not response.get("subject"):
+            # Older registries do not report the context in which they found the id, and the references need it.
+            subjects = self._get_names(
+                f"{path}/subjects{query}&deleted=true", f"the subjects of {what}", deadline
+            )
+            response["subject"] = next(iter(subjects), subject)
+        return self._with_references(schema_id, response, deadline)
 
     def by_subject(self, subject: str, version: int | None) -> tuple[Schema, set[str]]:
         """Return a version of a subject, or else its latest one, and the types of its enabled rules for writing."""
@@ -71,7 +101,9 @@ class Registry:
             raise SchemaError(f"{subject!r} is not the name of a subject")
         path = f"/subjects/{quote(subject, safe='', errors='replace')}/versions/{version or 'latest'}{query}"
         what = f"version {version} of subject {subject}" if version else f"subject {subject}"
-        return self._get(path, what, deadline)
+        response = self._get(path, what, deadline)
+        # The registry may find a subject without a prefix in another context, and then reports its full name.
+        return response | {"subject": subject} if _CONTEXT.match(subject) else response
 
     def _with_references(self, schema_id: int, root: Mapping[str, Any], deadline: float) -> Schema:
         texts: dict[str, str] = {}
@@ -99,6 +131,21 @@ class Registry:
 
     def _get(self, path: str, what: str, deadline: float) -> dict[str, Any]:
         """Return a response that has the text of a schema."""
+        response = self._get_json(path, what, deadline)
+        if not isinstance(response, dict) or not isinstance(response.get("schema"), str):
+            raise UnavailableError(f"{self.url} does not respond like a schema registry; check the URL")
+        return response
+
+    def _get_names(self, path: str, what: str, deadline: float) -> list[str]:
+        """Return a list that not every registry offers. It is empty if the registry rejects the request."""
+        try:
+            names = self._get_json(path, what, deadline)
+        except _RejectedError:
+            return []
+        return [str(name) for name in names] if isinstance(names, list) else []
+
+    def _get_json(self, path: str, what: str, deadline: float) -> Any:
+        """Return a successful response, or None if it is not JSON."""
         import asyncio
 
         import orjson
@@ -111,20 +158,18 @@ class Registry:
                 f"{self.url} responds with a redirect, which is not followed; give the registry's final URL"
             )
         if status == 403:
-            raise SchemaError(f"the registry denies access to {what}; {_CREDENTIALS}")
+            raise _RejectedError(status, f"the registry denies access to {what}; {_CREDENTIALS}")
         if status == 404:
-            raise SchemaError(f"the registry has no {what}")
+            raise _RejectedError(status, f"the registry has no {what}")
         if status != 200:
-            raise SchemaError(f"the registry responded with status {status} for {what}")
+            message = f"the registry responded with status {status} for {what}"
+            raise _RejectedError(status, message) if status in (400, 405, 422, 501) else SchemaError(message)
         if len(body) > MAX_SCHEMA_BYTES:
             raise SchemaError(f"{what} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
         try:
-            found = orjson.loads(body)
+            return orjson.loads(body)
         except ValueError:
-            found = None
-        if not isinstance(found, dict) or not isinstance(found.get("schema"), str):
-            raise UnavailableError(f"{self.url} does not respond like a schema registry; check the URL")
-        return found
+            return None
 
     async def _request(self, path: str, timeout_s: float) -> tuple[int, bytearray]:
         import asyncio
@@ -159,9 +204,15 @@ class Registry:
 
 
 def _references(schema_id: int, schema: Mapping[str, Any]) -> list[tuple[str, str, int]]:
+    """Return the name, subject and version of each reference. A subject without a context is in that of `schema`."""
+    context = _CONTEXT.match(str(schema.get("subject")))
+
+    def qualified(subject: str) -> str:
+        return context[0] + subject if context and not _CONTEXT.match(subject) else subject
+
     try:
         return [
-            (str(reference["name"]), str(reference["subject"]), int(reference["version"]))
+            (str(reference["name"]), qualified(str(reference["subject"])), int(reference["version"]))
             for reference in schema.get("references") or ()
         ]
     except (KeyError, TypeError, ValueError):

@@ -1,7 +1,7 @@
 """The process that parses schemas and records. `codec` starts it, and it exits when its standard input closes.
 
-A request is `(CPU seconds, operation, schema id, arguments...)` and a response is `(reason for a failure, result)`, both
-in `marshal`'s format. The kernel ends the process when a request has used its CPU time, even inside a C library.
+A request is `(CPU seconds, operation, schema handle, arguments...)` and a response is `(reason for a failure, result)`,
+both in `marshal`'s format. The kernel ends the process when a request has used its CPU time, even inside C code.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ def compile_schema(schema: Schema, scratch: Path) -> Format:
     raise SchemaError(f"its type is {schema.type}, not {AVRO}, {PROTOBUF} or {JSON}")
 
 
-def _handle(formats: dict[int, Format], operation: str, schema_id: int, *arguments: Any) -> Any:
+def _handle(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
     if operation == "load":
-        formats[schema_id] = compile_schema(Schema(*arguments[0]), Path(arguments[1]))
+        formats[handle] = compile_schema(Schema(*arguments[0]), Path(arguments[1]))
         return None
     if operation == "encode":
-        return formats[schema_id].encode(*arguments)
-    text, name = formats[schema_id].decode(*arguments)
+        return formats[handle].encode(*arguments)
+    text, name = formats[handle].decode(*arguments)
     if len(text) > MAX_JSON_BYTES:
         raise SchemaError(f"it is larger than {MAX_JSON_BYTES >> 20} MiB as JSON")
     return text, name

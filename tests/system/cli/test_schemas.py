@@ -17,7 +17,7 @@ from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.net.certificates import Authority
 from tests.harness.schema_records import FORMATS, ORDERS, Orders
-from tests.harness.schema_registry import FakeRegistry, framed, reference
+from tests.harness.schema_registry import ContextRegistry, FakeRegistry, framed, reference
 
 from strandline_cli.client.connection import Target
 from strandline_cli.console import records, skipping
@@ -152,6 +152,26 @@ def test_produce_needs_a_registered_subject_and_never_skips_encryption(shop):
         result = invoke("produce", topic, *shop.decode, stdin='"4111"')
         assert (result.exit_code, message in result.stderr) == (1, True)
     assert "cards" not in strandline("topics", "-o", "name", *shop.server)
+
+
+@pytest.mark.parametrize("reports_subject", [True, False])
+def test_ids_and_references_belong_to_the_context_of_their_subject(shop, reports_subject):
+    topic, money = f"contexts-{reports_subject}", {"amount": 50, "fee": 1}
+    with ContextRegistry(reports_subject=reports_subject) as registry:
+        for context, part, names in (("", "key", ("fee", "amount")), (":.shop:", "value", ("amount", "fee"))):
+            fields = [{"name": name, "type": "int"} for name in names]
+            registry.add(f"{context}money", 1, {"type": "record", "name": "Money", "fields": fields})
+            registry.add(f"{context}{topic}-{part}", 2, "Money", reference("Money", "money"))
+        options = (topic, "--json", "--schema-registry", registry.url, *shop.server)
+        line = json.dumps({"key": money, "value": money})
+        strandline("produce", *options, "--key-subject", f"{topic}-key", stdin=line)
+        assert stored(shop, topic, "key") + stored(shop, topic) == [framed(2, b"\2d"), framed(2, b"d\2")]
+        (record,) = lines(strandline("consume", *options))
+        assert record["key"] == record["value"] == money
+        assert "means another schema" in invoke("produce", *options, "--subject", ":.shop:money").stderr
+        registry.denies_subjects = True
+        with pytest.raises(codec.SchemaError, match="denies access"):
+            Registry(registry.url).by_id(2, f"{topic}-value")
 
 
 def test_hostile_schemas_and_records_hit_a_limit_and_the_next_record_is_decoded(monkeypatch):

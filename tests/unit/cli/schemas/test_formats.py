@@ -46,7 +46,7 @@ def avro(schema) -> Avro:
         (["null", {"type": "array", "name": "tags", "items": "int"}], "[1]", [1]),
         ("double", '"-Infinity"', float("-inf")),
         ({"type": "fixed", "name": "F", "size": 2}, '"AP8="', b"\0\xff"),
-        (MONEY, "-123456789012345678901234567890.10", Decimal("-123456789012345678901234567890.10")),
+        ([MONEY], "-123456789012345678901234567890.10", Decimal("-123456789012345678901234567890.10")),
         (["null", MONEY], "1.28", Decimal("1.28")),
         (MOMENT, '"2026-12-24T18:00:00.123000Z"', datetime(2026, 12, 24, 18, 0, 0, 123000, UTC)),
         (MOMENT, "9223372036854775807", 2**63 - 1),
@@ -71,8 +71,8 @@ def test_avro_values_survive_both_directions(schema, text, stored):
 @pytest.mark.parametrize("kind", [{"type": "bytes"}, {"type": "fixed", "name": "F", "size": 4}])
 def test_an_avro_decimal_is_not_rounded_to_its_declared_precision(kind):
     stream = io.BytesIO()
-    fastavro.schemaless_writer(stream, kind, (-1234567).to_bytes(4, signed=True))
-    assert avro(MONEY | kind | {"precision": 4}).decode(stream.getvalue())[0] == b"-12345.67"
+    fastavro.schemaless_writer(stream, [kind], (-1234567).to_bytes(4, signed=True))
+    assert avro([MONEY | kind | {"precision": 4}]).decode(stream.getvalue())[0] == b"-12345.67"
 
 
 def test_avro_fills_in_defaults_and_accepts_its_own_json_encoding_of_unions():
@@ -108,6 +108,11 @@ def test_avro_fills_in_defaults_and_accepts_its_own_json_encoding_of_unions():
         ),
         ({"type": "string", "logicalType": "uuid"}, '"42"', "expected uuid"),
         ("float", "1e39", "expected float"),
+        ("float", "1e-60", "expected float"),
+        ("bytes", '"aGl="', "Base64"),
+        (MOMENT, '"2026-12-24T18:00.5Z"', "expected timestamp"),
+        (MOMENT | {"logicalType": "local-timestamp-millis"}, '"2026-12-24+02:00"', "expected local"),
+        (MOMENT | {"logicalType": "timestamp-nanos"}, '"2263-01-01T00:00Z"', "expected timestamp"),
     ],
 )
 def test_avro_rejects_what_it_would_have_to_change(schema, text, message):
@@ -176,8 +181,16 @@ def test_a_protobuf_import_never_names_a_local_file(tmp_path):
     ):
         references = () if name == "a.proto" else [(name, 'syntax = "proto3";')]
         with pytest.raises(SchemaError, match="the import"):
-            Protobuf(Schema(1, PROTOBUF, f'syntax = "proto3"; import "{name}";', references), scratch)
-    assert not list(scratch.iterdir())
+            Protobuf(
+                Schema(
+                    1,
+                    PROTOBUF,
+                    f'syntax = "proto3"; import "{name}"; message A {{ Local a = 1; }}',
+                    references,
+                ),
+                scratch,
+            )
+    assert {file.name for file in tmp_path.rglob("*.proto")} == {"local.proto", "strandline-root.proto"}
     with pytest.raises(SchemaError, match=r'^line 1:\d+: "Missing" is not defined'):
         Protobuf(Schema(1, PROTOBUF, 'syntax = "proto3"; message A { Missing b = 1; }'), scratch)
 

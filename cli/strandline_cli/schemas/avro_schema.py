@@ -1,0 +1,120 @@
+"""Parses Avro schemas. fastavro is stricter than registries are, so it gets only the parts that determine the encoding."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Any, Final
+
+import fastavro
+
+DEFAULT: Final = "uncheckedDefault"
+"""The attribute of a parsed field that has its default. A default is checked only when a record needs it."""
+_SYMBOLS: Final = "uncheckedSymbols"
+_PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
+_TIMESTAMPS: Final = [
+    f"{zone}timestamp-{unit}" for zone in ("", "local-") for unit in ("millis", "micros", "nanos")
+]
+_LOGICAL_TYPES: Final = {
+    "int": ["date", "time-millis"],
+    "long": ["time-micros", *_TIMESTAMPS],
+    "string": ["uuid"],
+}
+
+
+class Parser:
+    """Parses a schema's references, and then the schema."""
+
+    def __init__(self) -> None:
+        self.named: dict[str, Any] = {}
+        """The parsed records, enums and fixed types by their full names."""
+        self._declared: set[str] = set()
+
+    def parse(self, text: str) -> Any:
+        """Return a parsed record whose only field, `value`, has this schema. Both have the same encoding.
+
+        Only a record keeps the named types after parsing.
+        """
+        # Java accepts a bare NaN as a default, which becomes the string that `produce` reads.
+        field = {"name": "value", "type": self._reduce(json.loads(text, parse_constant=str), "")}
+        wrapper = fastavro.parse_schema(
+            {"type": "record", "name": "strandline_wrapper", "fields": [field]}, self.named
+        )
+        for definition in self.named.values():
+            if _SYMBOLS in definition:
+                definition["symbols"] = definition[_SYMBOLS]
+        return wrapper
+
+    def _reduce(self, schema: Any, namespace: str) -> Any:
+        """Return a schema with full names, and without the attributes that the encoding does not need."""
+        if isinstance(schema, list):
+            return [self._reduce(branch, namespace) for branch in schema]
+        schema = schema if isinstance(schema, dict) else {"type": schema}
+        kind = schema["type"]
+        if isinstance(kind, dict | list):
+            return self._reduce(kind, namespace)
+        if kind in _PRIMITIVES:
+            logical = _logical_type(schema)
+            return {"type": kind, **logical} if logical else kind
+        if child := {"array": "items", "map": "values"}.get(kind):
+            return {"type": kind, child: self._reduce(schema[child], namespace)}
+        if kind in ("record", "error", "enum", "fixed") and "name" in schema:
+            return self._reduce_definition(schema, namespace)
+        # As in Java, a short name that the enclosing namespace lacks may mean a type without a namespace.
+        name = _full_name(kind, namespace)
+        return name if name in self._declared else _full_name(kind, "")
+
+    def _reduce_definition(self, schema: dict[str, Any], namespace: str) -> dict[str, Any]:
+        own_namespace = schema.get("namespace")
+        name = _full_name(schema["name"], namespace if own_namespace is None else own_namespace)
+        self._declared.add(name)
+        reduced = {"type": schema["type"], "name": name}
+        if schema["type"] == "enum":
+            # fastavro allows only ASCII identifiers as symbols, so `parse` inserts them afterwards.
+            return reduced | {"symbols": [], _SYMBOLS: schema["symbols"]}
+        if schema["type"] == "fixed":
+            return reduced | {"size": schema["size"], **_logical_type(schema)}
+        fields = []
+        for field in schema.get("fields", ()):
+            default = {DEFAULT: field["default"]} if "default" in field else {}
+            fields.append(
+                {
+                    "name": field["name"],
+                    "type": self._reduce(field["type"], name.rpartition(".")[0]),
+                    **default,
+                }
+            )
+        return reduced | {"fields": fields}
+
+
+def _full_name(name: str, namespace: str) -> str:
+    """Return a name with a dot, even if it has no namespace, so that fastavro does not add the enclosing one."""
+    return name if "." in name else f"{namespace}.{name}"
+
+
+def shown_name(full_name: str) -> str:
+    """Return the name of a parsed type as users write it."""
+    return full_name.removeprefix(".")
+
+
+def _logical_type(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the attributes of a logical type. As the specification requires, an unknown or invalid one is ignored."""
+    kind, logical = schema["type"], schema.get("logicalType")
+    if kind == "float":
+        return {"logicalType": "float"}  # selects the reader that prints 19.99 instead of 19.989999771118164
+    if logical in _LOGICAL_TYPES.get(kind, ()) or (kind, logical, schema.get("size")) == (
+        "fixed",
+        "uuid",
+        16,
+    ):
+        return {"logicalType": logical}
+    if logical != "decimal" or kind not in ("bytes", "fixed"):
+        return {}
+    precision, scale = schema.get("precision"), schema.get("scale", 0)
+    if type(scale) is not int or scale < 0:
+        return {}
+    if not precision:
+        return {"logicalType": logical, "scale": scale}  # the scale alone determines the value
+    max_digits = math.log10(2) * (8 * schema["size"] - 1) if kind == "fixed" else math.inf
+    is_valid = type(precision) is int and scale <= precision <= max_digits
+    return {"logicalType": logical, "scale": scale, "precision": precision} if is_valid else {}

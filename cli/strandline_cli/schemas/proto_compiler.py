@@ -1,0 +1,166 @@
+"""Compiles a Protobuf schema. Registries serve `.proto` text, and not all of them can serve descriptors instead."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+from collections import Counter
+from collections.abc import Iterator
+from importlib import resources
+from pathlib import Path
+from typing import Any, Final
+
+from google.protobuf import descriptor_pb2
+from grpc_tools import protoc
+
+from strandline_cli.schemas import proto_text
+from strandline_cli.schemas.model import Schema, SchemaError
+
+_ROOT: Final = "strandline-root.proto"
+_DESCRIPTOR: Final = "google/protobuf/descriptor.proto"
+_FILE_NAME: Final = re.compile(r"\w[\w.-]*(/\w[\w.-]*)*", re.ASCII)
+# Registries know Google's and Confluent's files without a reference. Source of the field numbers: confluent-kafka 2.16.
+_CONFLUENT: Final = {
+    "confluent/meta.proto": """syntax = "proto3"; package confluent;
+        message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
+        message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }""",
+    "confluent/type/decimal.proto": """syntax = "proto3"; package confluent.type;
+        message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }""",
+    "confluent/type/variant.proto": """syntax = "proto3"; package confluent.type;
+        message Variant { bytes metadata = 1; bytes value = 2; }""",
+}
+
+
+def compile_files(schema: Schema, scratch: Path) -> list[Any]:
+    """Return the descriptors of all files. Each follows its imports, so the root is the last one."""
+    sources, missing = _sources(schema)
+    try:
+        files = _run_protoc(sources, scratch)
+    except SchemaError as error:
+        cause = (
+            f"; the import {missing[0]!r} is not a relative file name among its references" if missing else ""
+        )
+        raise SchemaError(proto_text.SUFFIX.sub("", str(error)).rstrip(".") + cause) from None
+    for _, scope in _scopes(files):
+        _restore_names(scope)
+    return files
+
+
+def adapt_to_runtime(files: list[Any]) -> None:
+    """Change the descriptors so that a pool accepts them. This changes which messages have an index."""
+    scopes = list(_scopes(files))
+    taken = {name for name, _ in scopes}
+    taken |= {f"{name}.{enum.name}" for name, scope in scopes for enum in scope.enum_type}
+    moved = {}
+    for name, scope in scopes:
+        if getattr(scope.options, "no_standard_descriptor_accessor", False):
+            scope.options.map_entry = True
+        for enum in list(scope.enum_type):
+            # Java scopes a value by its enum, but this runtime scopes it by the enum's parent. An enum whose values
+            # collide there gets a parent of its own.
+            values = {f"{name}.{value.name}" for value in enum.value}
+            if values & taken:
+                parent = _children(scope).add(name=f"{enum.name}_Scope", enum_type=[enum])
+                parent.enum_type[0].name = parent.name
+                moved[f"{name}.{enum.name}"] = f"{name}.{parent.name}.{parent.name}"
+                scope.enum_type.remove(enum)
+            taken |= values
+    for _, scope in scopes:
+        for field in _fields(scope):
+            if field.type_name in moved:
+                field.type_name = moved[field.type_name]
+
+
+def _scopes(files: list[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each file and each message, with the prefix of the names in it."""
+    pending = [(f".{file.package}".rstrip("."), file) for file in files]
+    while pending:
+        name, scope = pending.pop()
+        yield name, scope
+        pending += [(f"{name}.{child.name}", child) for child in _children(scope)]
+
+
+def _children(scope: Any) -> Any:
+    return scope.message_type if isinstance(scope, descriptor_pb2.FileDescriptorProto) else scope.nested_type
+
+
+def _fields(scope: Any) -> list[Any]:
+    return [*getattr(scope, "field", ()), *scope.extension]
+
+
+def _restore_names(scope: Any) -> None:
+    """Remove the suffixes. A field loses a JSON name that could also mean another field."""
+    for enum in scope.enum_type:
+        for value in enum.value:
+            value.name = proto_text.SUFFIX.sub("", value.name)
+    spellings: Counter[str] = Counter()
+    for field in _fields(scope):
+        field.name, field.json_name = (
+            proto_text.SUFFIX.sub("", name) for name in (field.name, field.json_name)
+        )
+        spellings.update({field.name, field.json_name})
+    for field in _fields(scope):
+        if spellings[field.json_name] > 1:
+            field.json_name = field.name
+
+
+def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
+    """Return the text of each file, so that protoc has no reason to look for one elsewhere, and the missing imports."""
+    references = {name: text for name, text in schema.references if _FILE_NAME.fullmatch(name)} | {
+        _ROOT: schema.text
+    }
+
+    def text_of(name: str) -> str | None:
+        return references[name] if name in references else _built_in(name)
+
+    sources: dict[str, str] = {}
+    missing, pending, numbers = [], [_ROOT], itertools.count()
+    while pending:
+        name = pending.pop()
+        if name in sources:
+            continue
+        if name == _DESCRIPTOR:
+            # protoc interprets options with this file, so its names must stay.
+            sources[name] = _built_in(name) or ""
+        elif (text := text_of(name)) is None:
+            missing.append(name)
+        else:
+            sources[name], imports = proto_text.reduce(
+                text, lambda other: text_of(other) is not None, numbers
+            )
+            pending += imports
+    return sources, missing
+
+
+def _built_in(name: str) -> str | None:
+    if re.fullmatch(r"google/protobuf/\w+\.proto", name):
+        file = resources.files("grpc_tools") / "_proto" / name
+    elif re.fullmatch(r"google/type/\w+\.proto", name):
+        file = resources.files("google.type") / Path(name).name
+    else:
+        return _CONFLUENT.get(name)
+    return file.read_text("utf-8") if file.is_file() else None
+
+
+def _run_protoc(sources: dict[str, str], scratch: Path) -> list[Any]:
+    folder, output, log = scratch / "sources", scratch / "descriptors", scratch / "log"
+    for name, text in sources.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text, "utf-8")
+    stderr = os.dup(2)
+    try:
+        with log.open("wb") as file:
+            os.dup2(file.fileno(), 2)
+        status = protoc.main(
+            ["protoc", f"--proto_path={folder}", "--include_imports", f"--descriptor_set_out={output}", _ROOT]
+        )
+    finally:
+        os.dup2(stderr, 2)
+        os.close(stderr)
+    if status:
+        errors = re.findall(r"(?m)^\S+:\d+:\d+: (?!warning).*", text := log.read_text("utf-8", "replace"))
+        raise SchemaError(
+            (errors[0] if errors else text).replace(f"{folder}/", "").replace(f"{_ROOT}:", "line ")
+        )
+    return list(descriptor_pb2.FileDescriptorSet.FromString(output.read_bytes()).file)

@@ -1,0 +1,114 @@
+"""Reduces `.proto` text to what determines the encoding, because protoc is stricter than registries are.
+
+Options, services, reserved names and unavailable imports are removed. Each field and enum value gets a unique suffix,
+because protoc rejects names that would collide in generated code. Line numbers stay the same, for protoc's messages.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+SUFFIX: Final = re.compile(r"Zq\d+Zq")
+"""The suffix of a name. It has no underscore, so it is the same in the field's JSON name."""
+_TOKEN: Final = re.compile(
+    r"""//[^\n]*|/\*.*?\*/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|\w+|\S""", re.DOTALL
+)
+_NEEDED_OPTION: Final = re.compile(
+    r"(packed|json_name|allow_alias|message_set_wire_format|features(\.\w+)?)="
+)
+# Confluent's registry spells out the entry type of a map, which protoc rejects. An option without effect marks it instead.
+_MAP_MARKER: Final = "no_standard_descriptor_accessor"
+_OPTIONS_EXTENSION: Final = re.compile(r"extend\.?google\.protobuf\.\w+Options\{")
+_NESTING: Final = {"{": 1, "[": 1, "}": -1, "]": -1}
+
+
+class Reduced(NamedTuple):
+    """The text of a file for protoc, and the names of all files that the original imports."""
+
+    text: str
+    imports: list[str]
+
+
+def reduce(text: str, is_available: Callable[[str], bool], numbers: Iterator[int]) -> Reduced:
+    """Reduce one file. `numbers` are for the suffixes, and must not repeat among the files of a schema."""
+    text = text.removeprefix("\ufeff")
+    matches = [match for match in _TOKEN.finditer(text) if not match[0].startswith(("//", "/*"))]
+    edited: list[str] = []
+    imports: list[str] = []
+    for statement in _statements([match[0] for match in matches]):
+        if statement[0] == "import" and "=" not in statement:
+            name = "".join(
+                token[1:-1] for token in statement if token[0] in "\"'"
+            )  # adjacent strings are one
+            is_kept = name not in imports and "option" not in statement and is_available(name)
+            edited += statement if is_kept else [""] * len(statement)
+            imports.append(name)
+        else:
+            edited += _reduce_statement(statement, numbers)
+    pieces, position = [], 0
+    for match, token in zip(matches, edited, strict=True):
+        pieces += [re.sub(r"[^\n]", " ", text[position : match.start()]), token.ljust(len(match[0]))]
+        position = match.end()
+    return Reduced("".join(pieces), imports)
+
+
+def _statements(tokens: list[str]) -> Iterator[list[str]]:
+    """Split tokens after each `;`, `{` and `}`. Option values, and blocks that are removed, are not split."""
+    statement: list[str] = []
+    depth = 0
+    for token in tokens:
+        statement.append(token)
+        opens_block = token == "{" and not depth and statement[0] != "option"  # noqa: S105 - not a password
+        if not opens_block or _is_unneeded_block(statement):
+            depth = max(depth + _NESTING.get(token, 0), 0)
+        if not depth and token in (";", "{", "}"):
+            yield statement
+            statement = []
+    if statement:
+        yield statement
+
+
+def _is_unneeded_block(statement: list[str]) -> bool:
+    is_service = statement[0] == "service" and statement[2:3] == ["{"]
+    return is_service or _OPTIONS_EXTENSION.match("".join(statement[:8])) is not None
+
+
+def _reduce_statement(statement: list[str], numbers: Iterator[int]) -> list[str]:
+    """Return one replacement for each token."""
+    keyword, removed = statement[0], [""] * len(statement)
+    # After an option with a value in braces, `;` is a statement of its own, which protoc rejects in a oneof.
+    if keyword == ";" or _is_unneeded_block(statement) or (keyword == "reserved" and "=" not in statement):
+        return removed
+    if keyword == "option" and statement[1:2] != ["="]:
+        if statement[1:3] == ["map_entry", "="]:
+            return [keyword, _MAP_MARKER, *statement[2:]]
+        if not _NEEDED_OPTION.match("".join(statement[1:])):
+            return removed
+        return [*statement[:-1], "};"] if statement[-1] == "}" else statement
+    start = statement.index("[") if "[" in statement else len(statement)
+    head, tail = statement[:start], statement[start:]
+    if "=" in head[1:-1] and statement[-1] == ";":
+        equals = head.index("=", 1)
+        if (
+            head[equals + 1][0] not in "\"'"
+        ):  # `syntax` and `edition` have a string, and declarations have a number
+            head[equals - 1] += f"Zq{next(numbers)}Zq"
+    if tail[-2:-1] == ["]"]:
+        tail = [_needed_options(tail[1:-2]), *[""] * (len(tail) - 2), tail[-1]]
+    return head + tail
+
+
+def _needed_options(tokens: list[str]) -> str:
+    """Reduce the options between a field's brackets."""
+    options: list[list[str]] = [[]]
+    depth = 0
+    for word in tokens:
+        depth += _NESTING.get(word, 0)
+        if word == "," and not depth:
+            options.append([])
+        else:
+            options[-1].append(word)
+    needed = [" ".join(option) for option in options if _NEEDED_OPTION.match("".join(option))]
+    return f"[{', '.join(needed)}]" if needed else ""
