@@ -1,0 +1,108 @@
+"""Strandline's own Kafka client, against a scripted broker that is older than ours."""
+
+from __future__ import annotations
+
+import contextlib
+import socketserver
+import struct
+import threading
+from pathlib import Path
+
+import click
+import pytest
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire import cold
+from strandline_broker.wire.apis import ApiKey, request_header_version
+from strandline_cli.client.admin import groups, protocol_admin, quotas, users
+from strandline_cli.client.connection import Target
+
+MAX_VERSIONS = {
+    ApiKey.SASL_AUTHENTICATE: 0,
+    ApiKey.METADATA: 5,
+    ApiKey.LIST_GROUPS: 1,
+    ApiKey.FIND_COORDINATOR: 1,
+    ApiKey.OFFSET_DELETE: 0,
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: 0,
+}
+DISCONNECT = None
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        while size := self.rfile.read(4):
+            frame = self.rfile.read(int.from_bytes(size))
+            api, version, correlation_id, length = struct.unpack_from(">hhih", frame)
+            start = 10 + length + (request_header_version(api, version) >= 2)
+            self.server.client_ids.add(frame[10 : 10 + length].decode())
+            self.server.requests[api] = cold.decode_request(api, version, memoryview(frame), start)
+            script = self.server.scripts.get(api, [{}])
+            body = script.pop(0) if len(script) > 1 else script[0]
+            if body is DISCONNECT or version > MAX_VERSIONS.get(api, version):
+                return
+            self.wfile.write(cold.encode_response(api, version, correlation_id, body))
+
+
+@pytest.fixture
+def broker():
+    """Each API has a list of responses in `scripts`, of which the last one repeats."""
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        node = {"node_id": 7, "host": "127.0.0.1", "port": server.server_address[1]}
+        apis = [{"api_key": api, "max_version": version} for api, version in MAX_VERSIONS.items()]
+        server.client_ids, server.requests = set(), {}
+        server.scripts = {
+            ApiKey.API_VERSIONS: [{"api_keys": apis}],
+            ApiKey.METADATA: [{"brokers": [node]}],
+            ApiKey.FIND_COORDINATOR: [node],
+        }
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def connect(broker, settings=None):
+    # A target that has a client is not checked with librdkafka first.
+    target = Target(
+        f"PLAINTEXT://127.0.0.1:{broker.server_address[1]}", Path(), settings or {}, clients=[None]
+    )
+    return contextlib.closing(protocol_admin.ProtocolAdmin(target))
+
+
+def test_the_client_id_and_the_token_come_from_the_settings(broker, tmp_path):
+    (tmp_path / "token").write_text("abc\r\n")
+    settings = {
+        "client.id": "billing",
+        "security.protocol": "sasl_plaintext",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.token.endpoint.url": (tmp_path / "token").as_uri(),
+        "sasl.oauthbearer.extensions": "pool=a",
+    }
+    with connect(broker, settings) as admin:
+        assert admin.broker_ids() == [7]
+    assert broker.client_ids == {"billing"}
+    assert broker.requests[ApiKey.SASL_AUTHENTICATE].auth_bytes == b"n,,\1auth=Bearer abc\1pool=a\1\1"
+
+
+def test_old_versions_are_used_and_a_missing_api_is_named(broker):
+    broker.scripts[ApiKey.LIST_GROUPS] = [{"groups": [{"group_id": "sink", "protocol_type": "connect"}]}]
+    with connect(broker) as admin:
+        assert groups.list_other_groups(admin) == (
+            {"sink": groups.GroupListing("sink", "connect", "unknown")},
+            [],
+        )
+        with pytest.raises(
+            click.ClickException, match=r"does not support this command.*DescribeClientQuotas"
+        ):
+            quotas.list_quotas(admin, {})
+
+
+def test_only_temporary_errors_are_retried(broker):
+    codes = ErrorCode.NOT_COORDINATOR, ErrorCode.NON_EMPTY_GROUP, ErrorCode.NONE
+    broker.scripts[ApiKey.OFFSET_DELETE] = [DISCONNECT, *({"error_code": code} for code in codes)]
+    broker.scripts[ApiKey.ALTER_USER_SCRAM_CREDENTIALS] = [
+        {"results": [{"error_code": code}]} for code in (ErrorCode.NOT_CONTROLLER, ErrorCode.NONE)
+    ]
+    with connect(broker) as admin:
+        with pytest.raises(click.ClickException, match="Non empty group"):
+            groups.delete_offsets(admin, "billing", [("orders", 0)])
+        users.set_password(admin, "ada", "secret", "SCRAM-SHA-512", 4096)
