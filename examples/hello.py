@@ -1,4 +1,7 @@
-"""Produce three records and read them back with confluent-kafka: `python examples/hello.py [BOOTSTRAP]`."""
+"""Produce three records and read them back with confluent-kafka: `python examples/hello.py [BOOTSTRAP]`.
+
+It needs `pip install confluent-kafka`.
+"""
 
 import sys
 

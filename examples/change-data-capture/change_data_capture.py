@@ -1,4 +1,7 @@
-"""Change a PostgreSQL table and print each change event as it arrives. `run` starts this with its dependencies."""
+"""Change a PostgreSQL table and print each change event as it arrives. `run` starts this with its dependencies.
+
+It needs `pip install confluent-kafka`.
+"""
 
 import atexit
 import json

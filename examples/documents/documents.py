@@ -1,4 +1,7 @@
-"""Pass documents through three stages, one of them a small language model, and find the one that answers a question."""
+"""Pass documents through three stages, one of them a small language model, and find the one that answers a question.
+
+It needs `pip install confluent-kafka -r examples/documents/requirements.txt`.
+"""
 
 import argparse
 import json

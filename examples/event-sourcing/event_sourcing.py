@@ -1,4 +1,7 @@
-"""Rebuild the stock of a shop from its events: `python examples/event-sourcing/event_sourcing.py`."""
+"""Rebuild the stock of a shop from its events: `python examples/event-sourcing/event_sourcing.py`.
+
+It needs `pip install confluent-kafka`.
+"""
 
 import argparse
 import json

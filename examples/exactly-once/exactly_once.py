@@ -1,4 +1,7 @@
-"""Book each money transfer exactly once despite crashes: `python examples/exactly-once/exactly_once.py`."""
+"""Book each money transfer exactly once despite crashes: `python examples/exactly-once/exactly_once.py`.
+
+It needs `pip install confluent-kafka`.
+"""
 
 import argparse
 import json

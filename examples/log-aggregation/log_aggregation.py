@@ -1,4 +1,7 @@
-"""Collect the logs of all hosts, and search them: `python examples/log-aggregation/log_aggregation.py [FILE...]`."""
+"""Collect the logs of all hosts, and search them: `python examples/log-aggregation/log_aggregation.py [FILE...]`.
+
+It needs `pip install confluent-kafka rich`.
+"""
 
 import argparse
 import fileinput

@@ -1,4 +1,7 @@
-"""Monitor the latency of four web servers and raise an alarm: `python examples/metrics-alarm/metrics_alarm.py`."""
+"""Monitor the latency of four web servers and raise an alarm: `python examples/metrics-alarm/metrics_alarm.py`.
+
+It needs `pip install confluent-kafka rich`.
+"""
 
 import argparse
 import json

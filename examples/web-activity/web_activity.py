@@ -1,4 +1,7 @@
-"""Count the page views of a shop while its visitors click: `python examples/web-activity/web_activity.py`."""
+"""Count the page views of a shop while its visitors click: `python examples/web-activity/web_activity.py`.
+
+It needs `pip install confluent-kafka rich`.
+"""
 
 import argparse
 import os

@@ -1,4 +1,7 @@
-"""Send emails from a queue, with retries: `python examples/work-queue/work_queue.py`."""
+"""Send emails from a queue, with retries: `python examples/work-queue/work_queue.py`.
+
+It needs `pip install 'confluent-kafka>=2.15'`.
+"""
 
 import argparse
 import os
