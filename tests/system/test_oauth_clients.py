@@ -17,6 +17,7 @@ import confluent_kafka
 import pytest
 from aiokafka.abc import AbstractTokenProvider
 from tests.harness.audit_lines import audit_lines
+from tests.harness.commands import invoke
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.security.issuer import Issuer
 from tests.harness.security.kafka_python_login import produce_with_kafka_python
@@ -198,5 +199,33 @@ def test_an_unauthorized_service_account_is_told_which_user_to_apply(
             await broker.store.create(ACCESS_RULES, rules.to_object())
             await until(broker.view.access_rules)
             assert not await complaint(login, broker, fresh(issuer))
+
+    run_on_real_time(scenario())
+
+
+@pytest.mark.parametrize(
+    "login",
+    [
+        """sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;
+        sasl.oauthbearer.token.endpoint.url=file://{file}""",
+        """sasl.oauthbearer.method=oidc
+        sasl.oauthbearer.grant.type=urn:ietf:params:oauth:grant-type:jwt-bearer
+        sasl.oauthbearer.assertion.file={file}
+        sasl.oauthbearer.token.endpoint.url=http://{address}/token""",
+    ],
+    ids=["java", "librdkafka"],
+)
+def test_admin_commands_log_in_with_a_token(tmp_path, login):
+    async def scenario():
+        async with site(tmp_path) as (broker, issuer):
+            address = "{}:{}".format(*broker.server.address(LISTENER))
+            file, properties = tmp_path / "token", tmp_path / "client.properties"
+            file.write_text(fresh(issuer))
+            common = (
+                f"bootstrap.servers={address}\nsecurity.protocol={LISTENER}\nsasl.mechanism=OAUTHBEARER\n"
+            )
+            properties.write_text(common + login.format(file=file, address=address))
+            result = await asyncio.to_thread(invoke, "quotas", "--properties", properties)
+            assert "no quotas" in result.stderr
 
     run_on_real_time(scenario())

@@ -104,7 +104,7 @@ def test_avro_accepts_other_spellings_of_a_value(schema, typed, shown):
         ),
         (
             (
-                'edition = "2023"; import "google/protobuf/descriptor.proto"; option features = {field_presence: IMPLICIT}; '
+                'edition = "2023"; import "google/protobuf/descriptor.proto"; option features = {field_presence: IMPLICIT};'
                 "message A { repeated int32 n = 1 [(a)=1, features.repeated_field_encoding = EXPANDED]; int32 m = 2; }"
             ),
             {"n": [1], "m": 0},
