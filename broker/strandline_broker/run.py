@@ -175,7 +175,7 @@ async def _run_broker(
     if not starting.done() and not preparation.begun:
         starting.cancel()
         await asyncio.gather(starting, return_exceptions=True)
-        return 0
+        return _report_failures(failures)
     await starting
     logger.info("broker %d is running", config.broker_id)
     await preparation.begin()
@@ -186,6 +186,11 @@ async def _run_broker(
     if preparation.http is not None:
         await preparation.http.stop()
     await broker.stop()
+    return _report_failures(failures)
+
+
+def _report_failures(failures: list[str]) -> int:
+    """Print why the broker had to stop, and return the exit code."""
     for reason in failures:
         print(f"strandline broker: {reason}", file=sys.stderr)  # noqa: T201 - command output
     return 1 if failures else 0

@@ -95,6 +95,16 @@ class Reason(StrEnum):
     )
     PARTITIONS_OFFLINE = "PartitionsOffline", "Start the broker that has an in-sync replica.", Effect.WAITING
     PARTITIONS_LOST = "PartitionsLost", "Restore the PartitionSet objects from a backup.", Effect.BLOCKED
+    STORE_IS_OLDER = (
+        "StoreIsOlder",
+        "Start all brokers with their volumes; they write the newer state back.",
+        Effect.WAITING,
+    )
+    HISTORIES_DIVERGED = (
+        "HistoriesDiverged",
+        "Choose the history to keep with the annotation strandline.io/recover-from.",
+        Effect.BLOCKED,
+    )
     PARTITIONS_UNDER_MIN_ISR = (
         "PartitionsUnderMinIsr",
         "Start the missing broker, or lower min.insync.replicas.",

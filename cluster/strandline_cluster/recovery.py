@@ -32,7 +32,7 @@ def frozen_views(state: ClusterState | None, leases: Mapping[int, BrokerLease]) 
     return {
         broker_id: lease.frozen
         for broker_id, lease in sorted(leases.items())
-        if lease.frozen is not None and lease.frozen.era >= era
+        if lease.frozen is not None and lease.held and lease.frozen.era >= era
     }
 
 
@@ -46,6 +46,15 @@ def named_brokers(state: ClusterState | None, leases: Mapping[int, BrokerLease])
     views = frozen_views(state, leases).values()
     newest = max(views, key=lambda view: view.rank(PARTITION_SET), default=None)
     return frozenset(newest.brokers if newest is not None else ())
+
+
+def next_era(state: ClusterState, leases: Mapping[int, BrokerLease], now_ms: int, *, above: int = 0) -> int:
+    """Return an era above that of the store and of every announced view.
+
+    The time in seconds makes it likely that the era also exceeds those of missing brokers.
+    """
+    announced = (view.era for view in frozen_views(state, leases).values())
+    return max(state.recovery.era, above, now_ms // 1000, *announced) + 1
 
 
 def is_accepted(cluster: Cluster | None, incident: str) -> bool:

@@ -8,6 +8,8 @@ periodically. While the store is unavailable, the view keeps the last known stat
 
 A list of the PartitionSets of a large cluster takes many seconds. `WatchProbe` therefore postpones the periodic list, and
 the view keeps applying events while it lists or waits for its turn to list.
+
+A broker's view has a `ViewGuard`, which freezes the view if the store turns out to be an older copy.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ import operator
 import random
 import zlib
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 from uuid import UUID
 
 import orjson
@@ -37,8 +39,10 @@ from strandline_cluster.joined_json import Document, join_json
 from strandline_cluster.lazy_partitions import may_list, read_slice
 from strandline_cluster.model import (
     ACCESS_RULES,
+    CLIENT_QUOTAS_MANAGER,
     CLUSTER,
     CLUSTER_STATE,
+    CREATED_BY_KAFKA_ADMIN,
     KINDS,
     LEASE,
     MALFORMED,
@@ -48,10 +52,12 @@ from strandline_cluster.model import (
     SLICE_SIZE,
     TOPIC,
     USER,
+    WRITTEN_BACK_KINDS,
     AccessRules,
     BrokerLease,
     Cluster,
     ClusterState,
+    FrozenView,
     Namespace,
     Object,
     PartitionSet,
@@ -63,6 +69,7 @@ from strandline_cluster.model import (
     lowest_format_version,
 )
 from strandline_cluster.store import ClusterStore, Event, EventType, Gone, PagedStore, Unavailable
+from strandline_cluster.view_provenance import Provenance
 from strandline_cluster.watch_probe import WatchProbe
 
 logger = logging.getLogger(__name__)
@@ -106,6 +113,10 @@ _PARSERS: Final[dict[str, Any]] = {
 }
 # The kinds that a broker needs to keep serving, which are saved on disk. Topics are needed only for admin requests.
 _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULES)
+# A frozen view keeps these kinds as they are.
+_FROZEN_KINDS: Final = (CLUSTER, *WRITTEN_BACK_KINDS)
+# The fields of the Cluster that keep their newest known values while a recovery is held.
+_HELD_FIELDS: Final = ("authorization", "kafkaAdmin")
 # Header of the on-disk copy.
 _MAGIC: Final = b"strandline-view 1"
 _DELETED_CLUSTER: Final = "deletedCluster"
@@ -256,8 +267,7 @@ class ClusterCache:
         self._hidden: dict[UUID, TopicView] = {}
         self.purged_ids: frozenset[UUID] = frozenset()
         """The topic ids that `ClusterState` lists as purged."""
-        self.is_frozen = False
-        """Whether only Leases are followed, because the store may be older than this view (design section 11.5)."""
+        self.provenance = Provenance()
         # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
 
@@ -272,8 +282,17 @@ class ClusterCache:
 
     @property
     def last_cluster(self) -> Cluster | None:
-        """The Cluster object, or its final version if a watch saw its deletion. Its restrictions stay in effect."""
-        return self._last_cluster[0] if self._last_cluster is not None else None
+        """The Cluster object, or its final version if a watch saw its deletion. Its restrictions stay in effect.
+
+        While a recovery is held, the Cluster may be old, so its restrictions are replaced by the donor's.
+        """
+        cluster = self._last_cluster[0] if self._last_cluster is not None else None
+        hold = self.state.recovery.hold if self.state is not None else None
+        if cluster is None or hold is None or hold.cluster_spec is None:
+            return cluster
+        spec = {field: value for field, value in cluster.spec.items() if field not in _HELD_FIELDS}
+        spec |= {field: value for field, value in hold.cluster_spec.items() if field in _HELD_FIELDS}
+        return dataclasses.replace(cluster, spec=spec, kafka_admin=spec.get("kafkaAdmin", "All"))
 
     def malformed(self, kind: str) -> Mapping[str, str]:
         """Return the UIDs, by name, of the objects of a kind that exist but cannot be parsed."""
@@ -299,8 +318,24 @@ class ClusterCache:
 
     @property
     def detects_rollbacks(self) -> bool:
-        """Whether every broker takes part in the detection of older copies."""
-        return self.format_version >= FORMAT_7
+        """Whether every broker takes part in the detection of older copies. Restored Leases cannot turn this off."""
+        return self.provenance.had_format_7 or self.format_version >= FORMAT_7
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether only Leases are followed, because the store may be older than this view (design section 11.5)."""
+        return self.provenance.frozen is not None
+
+    def version_of(self, kind: str) -> int:
+        """Return the resource version up to which the view has a kind."""
+        if kind in self.provenance.versions:
+            return self.provenance.versions[kind]
+        # An earlier version has saved the view.
+        return max((int(value.resource_version) for value in self._objects[kind].values()), default=0)
+
+    def saved_objects(self, kind: str) -> Iterator[Object]:
+        """Yield the objects of a kind that brokers save, in their stored form."""
+        return map(orjson.loads, list(self._encoded[kind].values()))
 
     @property
     def is_large(self) -> bool:
@@ -395,6 +430,20 @@ class ClusterCache:
 
     # -- input --
 
+    def confirm_format_version(self) -> None:
+        """Record the cluster's format version at a time when the store is known to be current."""
+        self.provenance.had_format_7 = self.format_version >= FORMAT_7
+
+    def forget_lost(self, kind: str) -> None:
+        """Accept the deletion of the lost objects of a kind."""
+        if self.provenance.lost(kind):
+            self.provenance.forget_kind(kind)
+            self._mark_all_changed()
+
+    def _mark_all_changed(self) -> None:
+        self.version += 1
+        self._evicted_version = self.version
+
     def replace(self, kind: str, objects: Iterable[Object]) -> list[Change]:
         """Replace all objects of a kind with a complete list, and return the changes."""
         return self._replace(kind, (self._parse(kind, obj) for obj in objects))
@@ -458,6 +507,7 @@ class ClusterCache:
         if old is new or old == new:
             return None
         self._objects[kind][name] = new
+        self.provenance.forget(kind, name)
         if kind in self._encoded:
             self._encoded[kind][name] = encoded
         if isinstance(new, Cluster):
@@ -475,10 +525,19 @@ class ClusterCache:
                 Change(kind, name, None, None, substantial=True) if was_malformed and kind == USER else None
             )
         if kind in self._encoded:
-            del self._encoded[kind][name]
+            self._keep_if_lost(name, old, self._encoded[kind].pop(name))
         change = Change(kind, name, old, None, substantial=True)
         self._index(change)
         return change
+
+    def _keep_if_lost(self, name: str, removed: Typed, encoded: bytes) -> None:
+        if isinstance(removed, PartitionSet) and removed.topic_id not in self.purged_ids:
+            self.provenance.keep(PARTITION_SET, name, encoded, removed.topic_id)
+        elif isinstance(removed, AccessRules) and removed.managed_by in (
+            CREATED_BY_KAFKA_ADMIN,
+            CLIENT_QUOTAS_MANAGER,
+        ):
+            self.provenance.keep(ACCESS_RULES, name, encoded)
 
     def _index(self, change: Change) -> None:
         """Update the lookup tables and the record of changes for one changed object."""
@@ -490,6 +549,7 @@ class ClusterCache:
                     self._index_lease(lease.broker_id)
         elif change.kind == CLUSTER_STATE:
             self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
+            self.provenance.forget_purged(self.purged_ids)
         elif change.kind == PARTITION_SET:
             if isinstance(change.old, PartitionSet):
                 self._slices[change.old.topic_id].pop(change.old.slice_index, None)
@@ -577,6 +637,8 @@ class ClusterCache:
         document: Document = {
             "cluster": orjson.dumps(self.cluster_name),
             "objects": objects,
+            "lost": self.provenance.encode_lost(),
+            "position": self.provenance.encode_position(),
             **self._deleted_cluster(),
         }
         return partial(_with_checksum, _MAGIC + b" %08x\n", document)
@@ -591,9 +653,14 @@ class ClusterCache:
                 gone.setdefault(kind, []).append(orjson.dumps(name))
             else:
                 objects.setdefault(kind, []).append(encoded)
-        return partial(
-            _with_checksum, b"\n%08x ", {"objects": objects, "gone": gone, **self._deleted_cluster()}
-        )
+        position = self.provenance.encode_position()
+        document: Document = {
+            "objects": objects,
+            "gone": gone,
+            "position": position,
+            **self._deleted_cluster(),
+        }
+        return partial(_with_checksum, b"\n%08x ", document)
 
     def _deleted_cluster(self) -> dict[str, bytes]:
         """Return the field that saves the last version of a deleted Cluster. Older brokers ignore the field."""
@@ -622,6 +689,7 @@ class ClusterCache:
         found = {kind: saved["objects"][kind] for kind in _SAVED_KINDS if kind in saved["objects"]}
         changes = [change for kind, objects in found.items() for change in self.replace(kind, objects)]
         self._load_deleted_cluster(saved)
+        self.provenance.load(saved)
         for number, line in enumerate(lines, 1):
             if line[:9] != b"%08x " % zlib.crc32(line[9:]):
                 if number == len(lines):
@@ -636,6 +704,7 @@ class ClusterCache:
             yield from filter(None, (self._put(kind, self._parse(kind, obj)) for obj in objects))
         for kind, names in saved["gone"].items():
             yield from filter(None, (self._remove(kind, name) for name in names))
+        self.provenance.load(saved)
         self._load_deleted_cluster(saved)
 
 
@@ -672,6 +741,32 @@ def _is_equivalent(old: Typed, new: Typed) -> bool:
 
 
 ChangeCallback = Callable[[Change], None]
+
+
+class ViewGuard(Protocol):
+    """Calls `ClusterView.freeze` before the view would apply an object of an older store."""
+
+    async def check(self) -> None:
+        """Check the store after a list, or the first event of a watch, has arrived. Raises Unavailable."""
+
+    def examine(self, kind: str, name: str, stored: Typed | None) -> None:
+        """Check a version of an object before it is applied. None means that the object is about to be removed."""
+
+
+class _FrozenError(Exception):
+    """Ends the list or the watch whose result a frozen view must not apply."""
+
+
+class Listing(NamedTuple):
+    """Lists of all kinds that a frozen view does not follow, and the version of each list."""
+
+    objects: dict[str, list[_Parsed]]
+    versions: dict[str, str]
+
+    def partition_sets(self) -> Iterator[PartitionSet]:
+        """Yield the well-formed PartitionSets."""
+        values = (parsed.value for parsed in self.objects[PARTITION_SET])
+        return (value for value in values if isinstance(value, PartitionSet))
 
 
 @dataclasses.dataclass(slots=True)
@@ -725,13 +820,17 @@ class ClusterView(ClusterCache):
         self.probe = WatchProbe(self, store, self._rng)
         # Event-loop time at which each broker's Lease was seen to change, by broker id.
         self._lease_changed_at: dict[int, float] = {}
+        self._guard: ViewGuard | None = None
+        # The scopes in which kinds are followed. A freeze cancels them.
+        self._following: dict[str, asyncio.Timeout] = {}
 
     async def run(self) -> None:
         """Track the store until cancelled. Store failures are retried, not raised."""
         try:
             async with asyncio.TaskGroup() as group:
                 for kind in self._kinds:
-                    group.create_task(self._follow(kind), name=f"cluster-view-{kind}")
+                    follow = self._follow_unless_frozen if kind in _FROZEN_KINDS else self._follow
+                    group.create_task(follow(kind), name=f"cluster-view-{kind}")
                 if PARTITION_SET in self._kinds:
                     group.create_task(self.probe.run(), name="cluster-view-probe")
         finally:
@@ -774,8 +873,11 @@ class ClusterView(ClusterCache):
         if watch is not None and not watch.expired():
             watch.reschedule(asyncio.get_running_loop().time())
         self._wake()
-        await self.wait_until(lambda view: view.fresh_since is None or view._done[kind] >= wanted)
+        await self.wait_until(lambda view: not view._can_list(kind) or view._done[kind] >= wanted)
         return self._done[kind] >= wanted
+
+    def _can_list(self, kind: str) -> bool:
+        return self.follows(kind) if self.is_frozen else self.fresh_since is not None
 
     def report_current(self, kind: str, as_of: float) -> None:
         """Postpone the periodic list of a kind, whose watch has delivered all changes before the loop time `as_of`."""
@@ -803,7 +905,7 @@ class ClusterView(ClusterCache):
     @property
     def store_responds(self) -> bool:
         """Whether the view is fresh, or the store is available and only the long list of a large cluster is missing."""
-        return self.fresh_since is not None or (self.is_large and self.follows(LEASE))
+        return self.fresh_since is not None or (self.is_large and self.follows(LEASE) and not self.is_frozen)
 
     async def wait_for_turn_to_list(self) -> None:
         """Wait for a random time before a list of PartitionSets that all brokers of a large cluster may start at once.
@@ -861,7 +963,73 @@ class ClusterView(ClusterCache):
         changed_at = max(self._lease_changed_at.get(lease.broker_id, now), observed_since)
         return now - changed_at > lease.lease_duration_ms / 1000
 
+    # -- freezing --
+
+    def guard_with(self, guard: ViewGuard) -> None:
+        """Submit all future lists and events to `guard`, except those of Leases."""
+        self._guard = guard
+
+    def freeze(self, frozen: FrozenView) -> None:
+        """Follow only Leases, as if the store were unavailable for the rest. A later call updates the announcement."""
+        self.provenance.frozen = frozen
+        self._fresh.difference_update(_FROZEN_KINDS)
+        self.fresh_since = self._slices_version = None
+        for scope in self._following.values():
+            if not scope.expired():
+                scope.reschedule(asyncio.get_running_loop().time())
+        self._wake()
+
+    async def list_all(self) -> Listing:
+        """List the frozen kinds without applying them. Raises Unavailable."""
+        listing = Listing({}, {})
+        for kind in _FROZEN_KINDS:
+            listing.objects[kind], listing.versions[kind] = await self._read_list(kind)
+        return listing
+
+    def thaw(self, listing: Listing) -> None:
+        """Follow the store again. All kinds change in one step, so that no saved view mixes two eras."""
+        changes = [
+            change for kind, objects in listing.objects.items() for change in self._replace(kind, objects)
+        ]
+        for kind, version in listing.versions.items():
+            self._note_version(kind, version)
+        self.provenance.frozen = None
+        self._mark_all_changed()  # the saved Leases may still have stamps from before the restore
+        self._deliver(changes)
+        self._wake()
+
+    async def _check_store(self, kind: str) -> None:
+        if self._guard is not None and kind in _FROZEN_KINDS:
+            await self._guard.check()
+
+    def _admit(self, kind: str, objects: Iterable[_Parsed], removed: Iterable[str]) -> None:
+        """Raise `_FrozenError` unless the view may apply these changes."""
+        if self._guard is None or kind not in _FROZEN_KINDS:
+            return
+        for name, _, value, _ in objects:
+            if not isinstance(value, Exception):
+                self._guard.examine(kind, name, value)
+        for name in removed:
+            self._guard.examine(kind, name, None)
+        if self.is_frozen:
+            raise _FrozenError
+
+    def _note_version(self, kind: str, version: str) -> None:
+        if self._guard is not None and kind in WRITTEN_BACK_KINDS:
+            self.provenance.versions[kind] = int(version)
+
     # -- following --
+
+    async def _follow_unless_frozen(self, kind: str) -> None:
+        while True:
+            await self.wait_until(lambda view: not view.is_frozen)
+            try:
+                async with asyncio.timeout(None) as self._following[kind]:
+                    await self._follow(kind)
+            except (TimeoutError, _FrozenError):
+                self._schedules.pop(kind, None)
+            finally:
+                del self._following[kind]
 
     async def _follow(self, kind: str) -> None:
         version: str | None = None
@@ -905,20 +1073,33 @@ class ClusterView(ClusterCache):
     async def _list(self, kind: str) -> str:
         """Apply a list in one step, so that no reader sees a part of it. Return the version to watch from."""
         if kind != PARTITION_SET:
-            objects, version = await self._store.list(kind)
-            self._deliver(self.replace(kind, objects))
+            parsed, version = await self._read_list(kind)
+            await self._check_store(kind)
+            self._apply_list(kind, parsed, version)
             return version
         async with self._watching_slices() as applied:
-            if isinstance(self._store, PagedStore):
-                parsed, version = await self._store.list_converted(kind, partial(self._parse, kind))
-            else:
-                objects, version = await self._store.list(kind)
-                parsed = [self._parse(kind, obj) for obj in objects]
+            parsed, version = await self._read_list(kind)
+            await self._check_store(kind)
         # If the watch has overtaken the list, the two together are the state at the watch's version.
         newer = {name: changed for name, changed in applied.items() if int(changed) > int(version)}
-        self._slices_version = version = max(newer.values(), key=int, default=version)
-        self._deliver(self._replace(kind, parsed, newer))
+        version = max(newer.values(), key=int, default=version)
+        self._apply_list(kind, parsed, version, newer)
+        self._slices_version = version
         return version
+
+    async def _read_list(self, kind: str) -> tuple[list[_Parsed], str]:
+        if kind == PARTITION_SET and isinstance(self._store, PagedStore):
+            return await self._store.list_converted(kind, partial(self._parse, kind))
+        objects, version = await self._store.list(kind)
+        return [self._parse(kind, obj) for obj in objects], version
+
+    def _apply_list(
+        self, kind: str, objects: list[_Parsed], version: str, newer: Collection[str] = ()
+    ) -> None:
+        removed = self._objects[kind].keys() - {parsed.name for parsed in objects} - set(newer)
+        self._admit(kind, (parsed for parsed in objects if parsed.name not in newer), removed)
+        self._note_version(kind, version)
+        self._deliver(self._replace(kind, objects, newer))
 
     @contextlib.asynccontextmanager
     async def _watching_slices(self) -> AsyncIterator[Mapping[str, str]]:
@@ -940,20 +1121,39 @@ class ClusterView(ClusterCache):
         backoff = Backoff(self._rng)
         while (version := self._slices_version) is not None:
             try:
-                async with contextlib.aclosing(self._store.watch(PARTITION_SET, version)) as events:
+                async with contextlib.aclosing(self._events(PARTITION_SET, version)) as events:
                     async for event in events:
                         applied[event.object["metadata"]["name"]] = event.version
                         self._apply_event(PARTITION_SET, event)
-            except Gone:
+            except (Gone, _FrozenError):
                 self._slices_version = None
             except Unavailable as error:
                 await asyncio.sleep(error.retry_after_s or 0.0)
             await asyncio.sleep(backoff.next_s())
 
+    async def _events(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
+        """Watch a kind. A new watch may reach a restored store, so its first event waits for the guard."""
+        is_checked = False
+        async with contextlib.aclosing(self._store.watch(kind, version)) as events:
+            async for event in events:
+                if not is_checked:
+                    await self._check_store(kind)
+                    is_checked = True
+                yield event
+
     def _apply_event(self, kind: str, event: Event) -> None:
+        name = event.object["metadata"]["name"]
+        if event.type is EventType.DELETED:
+            self._admit(kind, (), [name])
+            change = self._remove(kind, name)
+        else:
+            parsed = self._parse(kind, event.object)
+            self._admit(kind, [parsed], ())
+            change = self._put(kind, parsed)
+        self._note_version(kind, event.version)
         if kind == PARTITION_SET:
             self._slices_version = event.version
-        if (change := self.apply(kind, event)) is not None:
+        if change is not None:
             self._deliver([change])
 
     async def _watch(self, kind: str, version: str) -> str | None:
@@ -966,7 +1166,7 @@ class ClusterView(ClusterCache):
         try:
             async with (
                 asyncio.timeout_at(schedule.due_at) as self._watches[kind],
-                contextlib.aclosing(self._store.watch(kind, version)) as events,
+                contextlib.aclosing(self._events(kind, version)) as events,
             ):
                 async for event in events:
                     version = event.version

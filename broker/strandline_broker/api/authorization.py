@@ -36,7 +36,7 @@ from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.security.authorizer import Authorizer
 from strandline_cluster.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
-from strandline_cluster.model import ACCESS_RULES, CLUSTER, Authorization
+from strandline_cluster.model import ACCESS_RULES, CLUSTER, Authorization, ClusterState
 
 if TYPE_CHECKING:
     from strandline_broker.audit import AuditLog
@@ -167,7 +167,8 @@ class Access:
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        if change.substantial and change.kind in (ACCESS_RULES, CLUSTER):
+        holds = (state.recovery.hold for state in (change.old, change.new) if isinstance(state, ClusterState))
+        if change.substantial and (change.kind in (ACCESS_RULES, CLUSTER) or any(holds)):
             self._authorizer, self._is_current, self.is_on = None, False, True
 
     def _settings(self) -> Authorization | None:

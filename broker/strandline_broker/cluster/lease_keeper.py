@@ -19,11 +19,11 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.json_patch import pointer
-from strandline_cluster.model import LEASE, MALFORMED, BrokerLease, BrokerPhase, Object
+from strandline_cluster.model import ANNOTATION_STAMP, LEASE, MALFORMED, BrokerLease, BrokerPhase, Object
 from strandline_cluster.store import (
     AlreadyExists,
     ClusterStore,
@@ -57,12 +57,36 @@ def micro_time(now_ms: int | None = None) -> str:
     return now.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def _retired(current: Object) -> int:
-    """Return the retirement round in a stored Lease, or 0 if it has none or is malformed."""
+def _parse(current: Object) -> BrokerLease | None:
+    """Return a stored Lease, or None if it is malformed."""
     try:
-        return BrokerLease.from_object(current).retired
+        return BrokerLease.from_object(current)
     except MALFORMED:
-        return 0
+        return None
+
+
+def _stamp_test(stored: Object) -> Test:
+    """Return the test that fails if the Lease was restored from a backup since, or if the write arrives late."""
+    annotations = stored["metadata"].get("annotations")
+    if not annotations:
+        return pointer("metadata", "annotations"), annotations
+    return pointer("metadata", "annotations", ANNOTATION_STAMP), annotations.get(ANNOTATION_STAMP)
+
+
+class LeaseGuard(Protocol):
+    """Compares the Lease with the volume, and supplies the fields that show which is older (design section 11.4)."""
+
+    def is_restored(self, stored: BrokerLease, own: BrokerLease) -> bool:
+        """Return whether a Lease with another holder comes from a backup, and not from a successor."""
+
+    def before_overwrite(self, stored: BrokerLease) -> None:
+        """Examine a Lease that is not as this keeper left it. Raises Unavailable if it must not be overwritten."""
+
+    def complete(self, lease: BrokerLease) -> BrokerLease:
+        """Return the Lease to write."""
+
+    def after_write(self, lease: BrokerLease) -> None:
+        """Record that the store has accepted this Lease."""
 
 
 class LeaseKeeper:
@@ -84,6 +108,7 @@ class LeaseKeeper:
         on_lost: Callable[[BrokerLease | None], None],
         rng: random.Random | None = None,
         now: Callable[[], str] = micro_time,
+        guard: LeaseGuard | None = None,
     ) -> None:
         assert lease.incarnation, "a lease without an incarnation is a free one"
         self._store = store
@@ -92,6 +117,8 @@ class LeaseKeeper:
         self._on_lost = on_lost
         self._rng = rng if rng is not None else random.SystemRandom()
         self._now = now
+        self._guard = guard
+        self._stamp_tests: list[Test] = []
         self._lock = asyncio.Lock()
         self._lost = False
         self.renewed_at = float("-inf")
@@ -144,6 +171,13 @@ class LeaseKeeper:
         self._lease = dataclasses.replace(self._lease, **changes)
         await self._retry_while_unavailable(self._renew)
 
+    async def renew_once(self) -> None:
+        """Renew immediately, without a retry. Raises Unavailable and LeaseLost."""
+        async with self._lock:
+            if self._lost:
+                raise LeaseLost(self._lease.name)
+            await self._renew()
+
     async def release(self) -> None:
         """Release the Lease, so that the controller need not wait for it to expire. Tries once, and raises Unavailable."""
         async with self._lock:
@@ -195,6 +229,7 @@ class LeaseKeeper:
                 return
 
     async def _renew(self) -> None:
+        self._complete()
         # Write all annotations every time, so that a renewal also completes an interrupted `update`.
         operations: list[Operation] = [
             {"op": "add", "path": pointer("metadata", "annotations", key), "value": value}
@@ -203,7 +238,11 @@ class LeaseKeeper:
         operations.append(self._renewal())
         try:
             stored = await self._store.patch_if(
-                LEASE, self._lease.name, uid=self._lease.uid, tests=self._held_test(), operations=operations
+                LEASE,
+                self._lease.name,
+                uid=self._lease.uid,
+                tests=[*self._held_test(), *self._stamp_tests],
+                operations=operations,
             )
         except (Conflict, NotFound):
             await self._converge(take_over=False)
@@ -221,6 +260,7 @@ class LeaseKeeper:
                 current = await self._store.get(LEASE, self._lease.name)
             except NotFound:
                 self._start_holding(transitions=0)
+                self._complete()
                 try:
                     self._adopt(
                         await self._store.create(LEASE, dataclasses.replace(self._lease, uid="").to_object())
@@ -230,11 +270,15 @@ class LeaseKeeper:
                 return
             spec = current.get("spec") or {}
             holder = spec.get("holderIdentity")
-            if holder and holder != self._lease.incarnation and not take_over:
+            stored = _parse(current)
+            if holder and holder != self._lease.incarnation and not (take_over or self._is_restored(stored)):
                 self._report_lost(current)
                 raise LeaseLost(self._lease.name)
+            if self._guard is not None and stored is not None:
+                self._guard.before_overwrite(stored)
+            self._complete()
             if take_over:
-                self._lease = dataclasses.replace(self._lease, retired=_retired(current))
+                self._lease = dataclasses.replace(self._lease, retired=stored.retired if stored else 0)
             if holder != self._lease.incarnation:
                 self._start_holding(transitions=spec.get("leaseTransitions", 0) + 1)
             try:
@@ -243,6 +287,13 @@ class LeaseKeeper:
                 continue
             return
         raise Unavailable(f"the lease {self._lease.name} could not be acquired because it keeps changing")
+
+    def _is_restored(self, stored: BrokerLease | None) -> bool:
+        return self._guard is not None and stored is not None and self._guard.is_restored(stored, self._lease)
+
+    def _complete(self) -> None:
+        if self._guard is not None:
+            self._lease = self._guard.complete(self._lease)
 
     async def _overwrite(self, current: Object, holder: str | None) -> Object:
         metadata, ours = current["metadata"], self._lease.to_object()["metadata"]
@@ -259,7 +310,7 @@ class LeaseKeeper:
             LEASE,
             self._lease.name,
             uid=metadata["uid"],
-            tests=[("/spec/holderIdentity", holder)],
+            tests=[("/spec/holderIdentity", holder), _stamp_test(current)],
             operations=operations,
         )
 
@@ -278,6 +329,9 @@ class LeaseKeeper:
             renew_time=stored["spec"]["renewTime"],
         )
         self.renewed_at = asyncio.get_running_loop().time()
+        self._stamp_tests = [_stamp_test(stored)]
+        if self._guard is not None:
+            self._guard.after_write(self._lease)
 
     def _held_test(self) -> list[Test]:
         return [("/spec/holderIdentity", self._lease.incarnation)]

@@ -51,6 +51,10 @@ from strandline_broker.log.manager import LogManager
 from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
 from strandline_broker.problems import Kind
+from strandline_broker.recovery.guard import StoreGuard
+from strandline_broker.recovery.guarded_store import GuardedStore
+from strandline_broker.recovery.participant import Participant
+from strandline_broker.recovery.stamp import VolumeStamp
 from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
@@ -167,7 +171,7 @@ class Broker:
         self.config = config
         self.clock = clock
         self.rng = rng
-        self.store = store
+        self._unguarded_store = store
         self.registry = build_registry()
         self._disk = disk
         self._network = network
@@ -179,6 +183,7 @@ class Broker:
         self.disk_threads = DiskThreads(self._loop, threads)
         self.tasks = Tasks(self._loop, rng)
         self.view = ClusterView(store, config.cluster_name, rng=rng, broker_id=config.broker_id)
+        self.store: ClusterStore = GuardedStore(store, self.view)
         self.audit = AuditLog(clock, config.broker_id)
         self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
         self.quotas = ClientQuotas(self.view, clock.monotonic)
@@ -289,7 +294,14 @@ class Broker:
         """
         config = self.config
         self._volume = await Volume.open(
-            self._disk, config, self.rng, self.store, self.logs, self.disk_threads.run, self._boot_id
+            self._disk,
+            config,
+            self.rng,
+            self.store,
+            self.logs,
+            self.disk_threads.run,
+            self._boot_id,
+            self.clock,
         )
         if (path := config.termination_message_file) is not None:
             # Lets the supervisor identify which incarnation has exited.
@@ -299,6 +311,7 @@ class Broker:
         self._create_replication()
         if has_saved_state := self._volume.load_view(self.view):
             await self.replicas.recreate_missing_logs()
+        self._create_guard()
         self._create_handlers()
         dynamic_config = DynamicConfig(
             config,
@@ -317,21 +330,11 @@ class Broker:
             await wait_for_acls(self.view)
         await self._listen()
         dynamic_config.apply(self.view.state)
-        own_lease = self.view.leases.get(config.broker_id)
-        self._registration = Registration(
-            config,
-            self._volume,
-            self._endpoints.advertised(),
-            store=self.store,
-            clock=self.clock,
-            rng=self.rng,
-            on_lost=self._on_lost,
-            retired=own_lease.retired if own_lease is not None else 0,
-            certificate=self._inter_broker.certificate if self._inter_broker is not None else "",
-        )
+        self._registration = self._create_registration()
         if lease_thread is not None:
             lease_thread.start(self._registration.keeper)
         await take_lease(self._registration.keeper, self.view, self._apply_roles)
+        self._keep_lease()
         await self.view.wait_fresh()
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
@@ -342,6 +345,60 @@ class Broker:
             await wait_unless_needed(prepare(), self.view, self.replication.is_awaited)
         await self._registration.keeper.set_state(BrokerPhase.RUNNING)
         self.ready = True
+
+    def _create_guard(self) -> None:
+        identity = self._volume.identity
+        self._stamp = VolumeStamp(identity.volume_id, identity.stamp, self._save_stamp)
+        self.guard = StoreGuard(
+            self.config.broker_id,
+            self._unguarded_store,
+            self.view,
+            self._stamp,
+            on_old_volume=lambda: self.tasks.spawn(self._exit_with_old_volume()),
+        )
+
+    async def _save_stamp(self, stamp: int) -> None:
+        if self.storage.health.full:
+            raise OSError(errno.ENOSPC, "the last free space is reserved for deletions")
+        await self._loop.run_in_executor(self.disk_threads.executor, self._volume.save_stamp, stamp)
+
+    async def _exit_with_old_volume(self) -> None:
+        try:
+            await self.disk_threads.run(lambda: self._volume.disown_history(self.rng))
+        finally:
+            self._on_lost("the volume is an older copy; the next start rejoins with a new log generation")
+
+    def _create_registration(self) -> Registration:
+        config = self.config
+        own_lease = self.view.leases.get(config.broker_id)
+        return Registration(
+            config,
+            self._volume,
+            self._endpoints.advertised(),
+            store=self.store,
+            clock=self.clock,
+            rng=self.rng,
+            on_lost=self._on_lost,
+            retired=own_lease.retired if own_lease is not None else 0,
+            certificate=self._inter_broker.certificate if self._inter_broker is not None else "",
+            guard=self.guard,
+        )
+
+    def _keep_lease(self) -> None:
+        """Start the renewals. A recovery needs them before the view is fresh."""
+        participant = Participant(
+            cluster_id=self.cluster_id,
+            store=self._unguarded_store,
+            view=self.view,
+            guard=self.guard,
+            keeper=self._registration.keeper,
+            replicas=self.replicas,
+            clock=self.clock,
+            stop_process=self._on_lost,
+        )
+        self.tasks.keep(self._registration.keeper.run)
+        self.tasks.keep(self._stamp.run)
+        self.tasks.keep(participant.run)
 
     async def _open_inter_broker(self) -> None:
         """Set up authentication for incoming and outgoing inter-broker connections."""
@@ -500,7 +557,6 @@ class Broker:
 
     def _start_upkeep(self) -> None:
         config = self.config
-        self.tasks.keep(self._registration.keeper.run)
         self.tasks.keep(self._retire)
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
@@ -714,7 +770,7 @@ class Broker:
         clean = await self._close_logs()
         if clean and self.replicas.may_be_resumed:
             await self.disk_threads.run(self._volume.mark_clean_stop)
-        await self._registration.release()
+        await self._registration.release(self._stamp)
         self.disk_threads.shutdown()
         logger.info("broker %d stopped %s", self.config.broker_id, "cleanly" if clean else "with errors")
 

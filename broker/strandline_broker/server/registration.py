@@ -16,7 +16,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, micro_time
+from strandline_broker.cluster.lease_keeper import LeaseGuard, LeaseKeeper, LeaseLost, micro_time
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import (
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.recovery.stamp import VolumeStamp
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.endpoints import Advertised
@@ -64,14 +65,16 @@ async def wait_for_cluster_state(view: ClusterView, *, has_saved_state: bool) ->
         return
     with contextlib.suppress(TimeoutError):
         await view.wait_until(
-            lambda view: view.fresh_since is not None or view.failures >= UNAVAILABLE_AFTER_FAILURES,
+            lambda view: (
+                view.fresh_since is not None or view.is_frozen or view.failures >= UNAVAILABLE_AFTER_FAILURES
+            ),
             STALE_AFTER_S,
         )
     with contextlib.suppress(TimeoutError):
         await view.wait_until(
             lambda view: view.fresh_since is not None or not view.store_responds, view.list_allowance_s
         )
-    if view.fresh_since is None:
+    if view.fresh_since is None and not view.is_frozen:
         logger.warning("the cluster store is unavailable; serving from the last known cluster state")
 
 
@@ -139,6 +142,7 @@ class Registration:
         on_lost: Callable[[str], None],
         retired: int = 0,
         certificate: str = "",
+        guard: LeaseGuard | None = None,
     ) -> None:
         """`retired` is the last known round in which this broker retired. The Lease in the store overrides it.
 
@@ -167,6 +171,7 @@ class Registration:
             on_lost=self._lost,
             rng=rng,
             now=lambda: micro_time(clock.now_ms()),
+            guard=guard,
         )
 
     async def announce_endpoints(self, advertised: Advertised) -> None:
@@ -217,10 +222,15 @@ class Registration:
             async with asyncio.timeout(SHUTDOWN_UPDATE_TIMEOUT_S):
                 await self.keeper.set_state(BrokerPhase.DRAINING)
 
-    async def release(self) -> None:
-        """Release the Lease, if the store responds in time."""
+    async def release(self, stamp: VolumeStamp | None = None) -> None:
+        """Release the Lease, if the store responds in time.
+
+        The `stamp` first advances, so that any snapshot from before the stop is recognized as older at the next start.
+        """
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
             async with asyncio.timeout(SHUTDOWN_UPDATE_TIMEOUT_S):
+                if stamp is not None:
+                    await stamp.advance_twice(self.keeper.renew_once)
                 await self.keeper.release()
 
     def _lost(self, successor: BrokerLease | None) -> None:

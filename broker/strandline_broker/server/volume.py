@@ -5,8 +5,8 @@ is touched, logs are recovered before the log generation is decided, and the gen
 A volume of another cluster or broker is rejected. An empty volume always gets a new volume id and a new generation.
 
 The **log generation** identifies one history of this volume (design section 3.2). It changes when acknowledged records may
-be lost: on a new or wiped volume, and with `flush: Replicated` after an
-unclean stop, unless the kernel has provably not rebooted.
+be lost: on a new, wiped or restored volume, and with `flush: Replicated` after an unclean stop, unless the kernel has
+provably not rebooted.
 
 The volume also records its **bucket**, because its logs continue there. A broker does not start without that bucket, nor
 with another one unless the bucket was moved there.
@@ -17,6 +17,7 @@ with another one unless the bucket was moved there.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
 from dataclasses import asdict, dataclass, replace
@@ -31,9 +32,12 @@ from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.log.names import parse_log_directory
+from strandline_broker.recovery.empty_volume import wait_for_cluster_id
+from strandline_broker.recovery.reads import read_lease
+from strandline_broker.recovery.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
-from strandline_cluster.model import CLUSTER_STATE, MALFORMED, ClusterState, cluster_state_name
-from strandline_cluster.store import NotFound, Unavailable
+from strandline_cluster.model import MALFORMED
+from strandline_cluster.store import Unavailable
 from strandline_cluster.view import ClusterCache
 from strandline_tiered.bucket_location import BucketLocation
 
@@ -43,6 +47,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
+    from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
@@ -54,7 +59,7 @@ VERSION = 1
 STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-_RETRY_S = 0.05
+_LEASE_TIMEOUT_S = 1.0
 _APPENDED_MIN_BYTES = 1 << 16
 
 
@@ -95,17 +100,20 @@ class Volume:
         logs: LogManager,
         blocking: Callable[[Callable[[], object]], Awaitable[object]],
         boot_id: str,
+        clock: Clock,
     ) -> Volume:
         """Check identity, recover the logs, decide the log generation. Raises IdentityError, DiskError."""
         stored = load(disk)
         cluster_id = config.cluster_id or (stored.cluster_id if stored is not None else "")
         if not cluster_id:
-            cluster_id = await _cluster_id(store, config.cluster_name)
+            cluster_id = await wait_for_cluster_id(store, config, clock, rng)
         opening = partial(
             Identity.open, disk, cluster_id=cluster_id, broker_id=config.broker_id, rng=rng, boot_id=boot_id
         )
         identity, _ = cast("tuple[Identity, bool]", await blocking(opening))
         await _check_bucket(identity, config)
+        if await _is_older_copy(identity, store, config.cluster_name):
+            identity = cast("Identity", await blocking(partial(_disown_history, disk, identity, rng)))
         resumable = cast(
             "str | None", await blocking(partial(_consume_clean_stop, disk, identity.generation))
         )
@@ -187,6 +195,17 @@ class Volume:
         self._renewed = renewed
         logger.warning("this volume lost acknowledged records: log generation %d", renewed.generation)
 
+    def save_stamp(self, stamp: int) -> None:
+        """Persist the next stamp. Like all writers of `meta.json`, this runs in the disk thread. Raises DiskError."""
+        self.identity = replace(self.identity, stamp=stamp)
+        self.save_again()
+
+    def disown_history(self, rng: random.Random) -> None:
+        """Prepare the next start of a volume that has turned out to be an older copy. Raises DiskError."""
+        self._renewed = _disown_history(self._disk, self.identity, rng)
+        self.identity = replace(self.identity, stamp=0)
+        self._saved_version, self._appended_bytes = -1, 0
+
     def save_again(self) -> None:
         """Write `meta.json` from memory, with the generation for the next start. Raises DiskError."""
         replace(self.identity, generation=(self._renewed or self.identity).generation).save(self._disk)
@@ -264,21 +283,26 @@ def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
     return None
 
 
-async def _cluster_id(store: ClusterStore, cluster: str) -> str:
-    """Return the permanent cluster id, which outlives the Cluster object. Waits for the id, and for a restore."""
-    waited = False
-    while True:
-        try:
-            state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(cluster)))
-            if state.cluster_id and not state.restoring:
-                return state.cluster_id
-            reason = "it is being restored" if state.restoring else "the operator has not assigned an id yet"
-        except (NotFound, Unavailable) as error:
-            reason = str(error)
-        if not waited:
-            logger.info("waiting for the id of Cluster %s: %s", cluster, reason)
-            waited = True
-        await asyncio.sleep(_RETRY_S)
+async def _is_older_copy(identity: Identity, store: ClusterStore, cluster: str) -> bool:
+    """Return whether the Lease proves that the volume is old. If the store is unavailable, `StoreGuard` checks later."""
+    with contextlib.suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(_LEASE_TIMEOUT_S):
+            lease = await read_lease(store, cluster, identity.broker_id) if identity.stamp else None
+            return lease is not None and is_volume_older(identity.volume_id, identity.stamp, lease)
+    return False
+
+
+def _disown_history(disk: Disk, identity: Identity, rng: random.Random) -> Identity:
+    """Give an older copy of a volume a new log generation, and discard its view and its stamp. Raises DiskError."""
+    with contextlib.suppress(FileNotFoundError):
+        disk.remove(STATE_FILE)
+    renewed = replace(identity, generation=new_id(rng), stamp=0)
+    renewed.save(disk)
+    logger.warning(
+        "this volume is an older copy, so it may lack acknowledged records: log generation %d",
+        renewed.generation,
+    )
+    return renewed
 
 
 def read_boot_id() -> str:
@@ -305,6 +329,8 @@ class Identity:
     replicated: bool = False
     bucket: str | None = None
     endpoint_url: str | None = None
+    # See `recovery.stamp`. It is 0 on a new volume, and after an earlier version has run.
+    stamp: int = 0
 
     @property
     def bucket_location(self) -> BucketLocation | None:
@@ -380,6 +406,7 @@ def load(disk: Disk) -> Identity | None:
             bool(data.get("replicated")),
             data.get("bucket"),
             data.get("endpoint_url"),
+            int(data.get("stamp", 0)),
         )
     except FileNotFoundError:
         return None

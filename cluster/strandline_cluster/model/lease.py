@@ -39,6 +39,7 @@ ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 ANNOTATION_STAMP: Final = f"{GROUP}/stamp"
+ANNOTATION_VOLUME_ID: Final = f"{GROUP}/volume-id"
 ANNOTATION_FROZEN_VIEW: Final = f"{GROUP}/frozen-view"
 
 
@@ -121,8 +122,9 @@ class BrokerLease:
     flush: str = ""
     format_version: int = FORMAT_2
     certificate: str = ""
-    # The copy of the volume's stamp, or 0 if there is none (design section 11.4).
+    # The copy of the volume's stamp, or 0 if there is none, and the id of that volume (design section 11.4).
     stamp: int = 0
+    volume_id: str = ""
     # Set while the broker does not follow the store, because the store may be older than its view.
     frozen: FrozenView | None = None
     cluster: str = ""
@@ -190,6 +192,7 @@ class BrokerLease:
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
             stamp=int(annotations.get(ANNOTATION_STAMP) or 0) if format_version >= FORMAT_7 else 0,
+            volume_id=annotations.get(ANNOTATION_VOLUME_ID, "") if format_version >= FORMAT_7 else "",
             frozen=FrozenView.parse(frozen) if frozen else None,
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
@@ -224,6 +227,7 @@ class BrokerLease:
             ANNOTATION_CERTIFICATE: self.certificate,
             ANNOTATION_INCARNATION: self.incarnation,
             ANNOTATION_STAMP: str(self.stamp),
+            ANNOTATION_VOLUME_ID: self.volume_id,
             ANNOTATION_FROZEN_VIEW: self.frozen.to_annotation() if self.frozen is not None else "",
         }
 

@@ -50,6 +50,8 @@ class FrozenView:
     brokers: tuple[int, ...] = ()
     # The cluster id on the broker's volume. Empty if the volume is empty.
     cluster_id: str = ""
+    # Why the broker's last step of the recovery failed.
+    error: str = ""
 
     def rank(self, kind: str) -> tuple[int, Evidence, int]:
         """Return a sort key by which the view with the newest objects of a kind comes last."""
@@ -67,6 +69,7 @@ class FrozenView:
             versions={kind: int(version) for kind, version in fields["versions"].items()},
             brokers=tuple(map(int, fields["brokers"])),
             cluster_id=str(fields["clusterId"]),
+            error=str(fields["error"]),
         )
 
     def to_annotation(self) -> str:
@@ -79,6 +82,7 @@ class FrozenView:
             "versions": self.versions,
             "brokers": self.brokers,
             "clusterId": self.cluster_id,
+            "error": self.error,
         }
         return json.dumps(fields, sort_keys=True)
 
@@ -151,6 +155,11 @@ class Recovery:
     def is_held(self) -> bool:
         """Whether the store is current again, but Topics, Users and the Cluster may still be old."""
         return self.phase is RecoveryPhase.HELD
+
+    @property
+    def due_kind(self) -> str:
+        """The kind that is written back next."""
+        return next((kind for kind in WRITTEN_BACK_KINDS if kind not in self.written), CLUSTER_STATE)
 
     @classmethod
     def parse(cls, text: str) -> Recovery:

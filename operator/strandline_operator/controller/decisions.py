@@ -39,6 +39,7 @@ from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
+from strandline_operator.controller.recovery import decide_recovery, is_recovering, recovery_statuses
 from strandline_operator.controller.restore_points import point_status
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.slices import Placer
@@ -123,6 +124,8 @@ class Decision:
 
 def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     """Return what to do, and change neither argument. `world.inventory.changed` must cover all changes since `previous`."""
+    if is_recovering(world):
+        return Decision(decide_recovery(world), recovery_statuses(world), quiet=False)
     world = suspension.restrict(hold.restrict(world))
     has_elections = not world.suspension.is_stopped
     names, cache = _select_topics(world, previous or DecisionCache())

@@ -27,6 +27,7 @@ from uuid import UUID
 from strandline_cluster import cluster_settings, tenancy
 from strandline_cluster.model import (
     CLUSTER,
+    CLUSTER_STATE,
     PARTITION_SET,
     PRODUCERS_FREE,
     REBALANCE,
@@ -37,7 +38,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.reasons import Effect, Reason
-from strandline_cluster.recovery import recovery_of
+from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
@@ -90,6 +91,8 @@ GATHERING_S = 30.0
 REPLAN_S = 10.0
 # The delay before a stored plan may be computed again. The informer normally shows it by then, which prevents that.
 REPLAN_AFTER_WRITE_S = 0.25
+# The time between two passes while the store is older than the brokers' state.
+RECOVERY_POLL_S = 2.0
 # The minimum delay after a failed pass, so that constant changes do not turn a failure into a busy loop.
 MIN_RETRY_S = 0.02
 
@@ -160,6 +163,7 @@ class Controller:
         self._checked_at = self._statuses_written_at = monotonic()
         rng = rng or random.SystemRandom()
         self._has_listed_restore = False
+        self._was_recovering = False
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
@@ -352,7 +356,7 @@ class Controller:
 
     async def _pass(self, applied: Applied) -> None:
         """Decide and write once."""
-        await self._list_after_write_back()
+        await self._follow_recovery()
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
             # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing.
@@ -390,17 +394,29 @@ class Controller:
             await self._writer.wait_until_seen(applied)
             self._queue.add(_PASS)  # The writes may allow the next step.
 
-    async def _list_after_write_back(self) -> None:
-        """List everything when a hold begins. A watch that missed the restore would hide the differences."""
-        recovery = recovery_of(self.view.state)
-        if not recovery.is_held or recovery.era == self._listed_era:
-            return
-        self._tenants.follow_namespaces(is_needed=False)
-        self._tenants.follow_tenants("", ())
-        for kind in (CLUSTER, TOPIC, PARTITION_SET):
+    async def _follow_recovery(self) -> None:
+        """List instead of relying on watches, which may hang after a restore of the store. Raises Unavailable."""
+        view = self.view
+        if is_store_older(view.state, view.leases):
+            self._queue.add_after(_DEADLINE, RECOVERY_POLL_S)
+            await self._refresh(CLUSTER, CLUSTER_STATE)
+        if (era := recovery_of(view.state).era) != self._listed_era:
+            self._tenants.follow_namespaces(is_needed=False)
+            self._tenants.follow_tenants("", ())
+            await self._refresh(CLUSTER, TOPIC, PARTITION_SET)
+            if view.follows(REBALANCE):
+                await self._refresh(REBALANCE)
+            if self._was_recovering:
+                # Brokers that started during the recovery are about to report `running`. They keep their partitions.
+                self._ever_live = set(self.live())
+                self._queue.add_after(_PLACEMENT, self._placement_wait_s)
+            self._listed_era = era
+        self._was_recovering = is_store_older(view.state, view.leases)
+
+    async def _refresh(self, *kinds: str) -> None:
+        for kind in kinds:
             if not await self.view.refresh(kind):
-                raise Unavailable(f"the recovered {kind} objects cannot be listed")
-        self._listed_era = recovery.era
+                raise Unavailable(f"the {kind} objects cannot be listed")
 
     async def _apply(self, actions: Iterable[Action], priority: Priority, applied: Applied) -> None:
         """Apply the Cluster's own actions, then the Topics' actions in the order of the queue, and requeue the Topics."""

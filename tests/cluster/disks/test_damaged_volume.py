@@ -167,7 +167,11 @@ def test_one_flipped_bit_in_any_file_changes_nothing_that_clients_see(tmp_path, 
                 assert await visible_state(three, 0) == expected, path
                 if when == "running" and kind not in WITH_OWN_CHECKSUM:
                     repaired = bytes(files(three, 0)[path].data)
-                    assert is_intact(repaired) if kind == "compaction-history" else repaired == before, path
+                    assert (
+                        is_intact(repaired)
+                        if kind in ("compaction-history", "meta.json")
+                        else repaired == before
+                    ), path
                 assert not damage_reports(three.brokers[0]), path
             assert not losses(three)
 

@@ -84,7 +84,7 @@ def test_a_restarted_background_task_does_not_run_twice(tmp_path: Path) -> None:
                 # Of the test itself, and the two halves of `BucketWatch` and `DiskSpace`.
                 parts |= {"run_with_processes.<locals>.run_and_close", "BucketWatch._poll_forever"}
                 parts |= {"DiskSpace._measure_periodically", "Tiering.probe"}
-                parts |= {"WatchProbe.run"}  # of `ClusterView.run`
+                parts |= {"WatchProbe.run", "ClusterView._follow_unless_frozen"}  # of `ClusterView.run`
 
                 def others() -> set[str]:
                     running_now = {task.get_coro().__qualname__ for task in asyncio.all_tasks()}

@@ -100,7 +100,7 @@ def test_a_broker_that_no_partition_needs_warms_up_before_it_joins(tmp_path: Pat
             await three.crash(next(i for i in (0, 1) if i != leader.config.broker_id))
             await starting
             assert not prepared.done()
-            await three.in_sync(2)
+            await until(lambda: 2 in three.isr())
             assert await three.write(b"b") == [0]
             prepared.set_result(None)
 

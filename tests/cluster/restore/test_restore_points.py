@@ -20,6 +20,7 @@ from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
 from strandline_cluster import restore_points
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
+from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import flush_before_deletion
 from strandline_tiered.keys import PointName
@@ -340,6 +341,7 @@ def test_one_rolled_back_broker_withdraws_the_point_at_once(tmp_path, monkeypatc
         async with source(tmp_path) as cluster:
             other = (cluster.writer.config.broker_id + 1) % 3
             await cluster.three.stop(other)
+            monkeypatch.setattr(ClusterCache, "detects_rollbacks", False)  # that version keeps no stamp
             monkeypatch.setattr(registration, "FORMAT_VERSION", 5)
             await cluster.three.start(other)
             await asyncio.sleep(2)

@@ -6,10 +6,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
 from tests.harness.in_process import run, until
 from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import CLUSTER, PARTITION_SET
 from strandline_cluster.model import TOPIC as TOPIC_KIND
@@ -46,8 +48,11 @@ def test_a_partition_moves_with_its_records(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_partition_set_from_a_backup_names_a_copy_that_is_gone(tmp_path: Path) -> None:
+def test_a_partition_set_from_a_backup_names_a_copy_that_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A broker that it has as in sync lacks every record: it leaves the ISR, and joins again by copying."""
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 6)  # later versions write the newer PartitionSet back
 
     async def scenario() -> None:
         async with trio(tmp_path) as three:

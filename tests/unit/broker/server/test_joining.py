@@ -30,7 +30,7 @@ class View:
 
     def __init__(self, *, fresh: bool = True) -> None:
         self.fresh_since = 0.0 if fresh else None
-        self.failures = 0
+        self.failures, self.is_frozen = 0, False
         self.store_responds, self.list_allowance_s = fresh, 0.0
         self.changed = asyncio.Event()
 

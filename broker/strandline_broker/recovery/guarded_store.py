@@ -1,0 +1,63 @@
+"""The cluster store as a broker's components see it: unavailable while the broker's view is frozen."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+
+from strandline_cluster.model import LEASE, Object
+from strandline_cluster.store import ClusterStore, Event, Label, Operation, Subresource, Test, Unavailable
+from strandline_cluster.view import ClusterCache
+
+
+class GuardedStore:
+    """A `ClusterStore` that keeps old objects from being read, and rejects the writes that a write-back would undo."""
+
+    def __init__(self, store: ClusterStore, view: ClusterCache) -> None:
+        self._store = store
+        self._view = view
+
+    def _store_for(self, kind: str) -> ClusterStore:
+        if self._view.is_frozen and kind != LEASE:
+            raise Unavailable(
+                "the cluster store is older than the brokers' state; see the status of the Cluster"
+            )
+        return self._store
+
+    async def get(self, kind: str, name: str) -> Object:
+        """See `ClusterStore.get`."""
+        return await self._store_for(kind).get(kind, name)
+
+    async def list(self, kind: str, label: Label | None = None) -> tuple[list[Object], str]:
+        """See `ClusterStore.list`."""
+        return await self._store_for(kind).list(kind, label)
+
+    def watch(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
+        """See `ClusterStore.watch`."""
+        return self._store_for(kind).watch(kind, version)
+
+    async def create(self, kind: str, obj: Object) -> Object:
+        """See `ClusterStore.create`."""
+        return await self._store_for(kind).create(kind, obj)
+
+    async def patch_if(
+        self,
+        kind: str,
+        name: str,
+        *,
+        uid: str,
+        tests: Sequence[Test],
+        operations: Sequence[Operation],
+        subresource: Subresource | None = None,
+    ) -> Object:
+        """See `ClusterStore.patch_if`."""
+        return await self._store_for(kind).patch_if(
+            kind, name, uid=uid, tests=tests, operations=operations, subresource=subresource
+        )
+
+    async def delete_if(self, kind: str, name: str, *, uid: str, tests: Sequence[Test] = ()) -> None:
+        """See `ClusterStore.delete_if`."""
+        await self._store_for(kind).delete_if(kind, name, uid=uid, tests=tests)
+
+    async def close(self) -> None:
+        """See `ClusterStore.close`."""
+        await self._store.close()

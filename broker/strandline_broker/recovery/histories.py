@@ -1,0 +1,108 @@
+"""Decides between two histories of a partition: the donor's, and the one that continued in the restored store. Pure.
+
+A *witness* is a broker that shares the donor's history. It froze before it acted on the restored store. Every other broker
+is *overruled*. It may have accepted the restored store, and may have led partitions in epochs that the donor's history has
+also used (design section 11.5).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from itertools import zip_longest
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from strandline_cluster.lazy_partitions import may_list
+from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState, ReplicaRef
+from strandline_cluster.transitions import effective_min_isr
+
+EPOCH_GAP: Final = 1000
+"""A write-back raises epochs by this much, because delayed writes and missing brokers may be ahead of both copies."""
+
+
+def _eligible(state: PartitionState) -> frozenset[ReplicaRef]:
+    return frozenset((*state.isr, *state.elr))
+
+
+def _continues(known: PartitionState, stored: PartitionState, witnesses: Collection[int]) -> bool:
+    """Whether an overruled broker has led in both histories, and the store has its later changes of the ISR."""
+    return (
+        stored.leader == known.leader != NO_LEADER
+        and stored.leader not in witnesses
+        and stored.partition_epoch > known.partition_epoch
+        and _eligible(stored) <= _eligible(known)
+    )
+
+
+def has_diverged(
+    known: PartitionState, stored: PartitionState, min_isr: int, witnesses: Collection[int]
+) -> bool:
+    """Return whether overruled brokers may have acknowledged records that a leader of the donor's history lacks."""
+    if any(broker_id in witnesses for broker_id in stored.isr_ids) or _continues(known, stored, witnesses):
+        return False
+    overruled = [ref for ref in _eligible(stored) if ref.broker_id not in witnesses]
+    return len(overruled) >= effective_min_isr(min_isr, stored) and not _eligible(known) <= _eligible(stored)
+
+
+def recovered_partition(
+    known: PartitionState, stored: PartitionState, witnesses: Collection[int]
+) -> PartitionState:
+    """Return the state to write back, in epochs above both histories."""
+    state = known
+    if _continues(known, stored, witnesses):
+        state = stored
+    elif stored.leader != known.leader and known.leader in witnesses:
+        # The tails of overruled replicas may be in reused epochs. They can be truncated only outside the ISR and ELR.
+        state = replace(
+            known,
+            isr=tuple(ref for ref in known.isr if ref.broker_id in witnesses or ref not in stored.isr),
+            elr=tuple(ref for ref in known.elr if ref.broker_id in witnesses or ref not in stored.isr),
+        )
+    return replace(
+        state,
+        leader_epoch=max(known.leader_epoch, stored.leader_epoch) + EPOCH_GAP,
+        partition_epoch=max(known.partition_epoch, stored.partition_epoch) + EPOCH_GAP,
+    )
+
+
+def recovered_slice(known: PartitionSet, stored: PartitionSet, witnesses: Collection[int]) -> PartitionSet:
+    """Return the slice to write back. Partitions that only the store has are kept."""
+    partitions = (
+        recovered_partition(before or after, after or before, witnesses)
+        for before, after in zip_longest(known.partitions, stored.partitions)
+    )
+    topic_epoch = max(known.topic_epoch, stored.topic_epoch) + EPOCH_GAP
+    return replace(known, partitions=tuple(partitions), topic_epoch=topic_epoch)
+
+
+class OverruledLogs(NamedTuple):
+    """The replicas of an overruled broker that may contradict the recovered history, by topic id and partition."""
+
+    # A witness was in the ISR, so only the records above the high watermark may differ.
+    truncate: list[tuple[UUID, int]]
+    # Acknowledged records may differ.
+    set_aside: list[tuple[UUID, int]]
+
+
+def overruled_logs(
+    broker_id: int,
+    known: Iterable[PartitionSet],
+    recovered: Iterable[PartitionSet],
+    witnesses: Collection[int],
+) -> OverruledLogs:
+    """Compare an overruled broker's view with the recovered store. Replicas that may still be elected stay as they are."""
+    logs = OverruledLogs([], [])
+    recovered_by_name = {part.name: part for part in recovered}
+    for part in known:
+        if part.name not in recovered_by_name or not may_list(part, broker_id):
+            continue
+        pairs = zip(part.partitions, recovered_by_name[part.name].partitions, strict=False)
+        for index, (before, after) in enumerate(pairs, part.first_partition):
+            if broker_id not in before.replicas or any(
+                ref.broker_id == broker_id for ref in _eligible(after)
+            ):
+                continue
+            has_acknowledged = has_diverged(after, before, part.min_insync_replicas, witnesses)
+            (logs.set_aside if has_acknowledged else logs.truncate).append((part.topic_id, index))
+    return logs
