@@ -1034,6 +1034,11 @@ spec:
                         default, restores everything that was uploaded, which may split transactions.
                       type: string
                       enum: [Point, Newest]
+                    allowGaps:
+                      description: >-
+                        Leave out the records of missing or damaged objects instead of stalling. status.restore.missingRanges
+                        lists them. Transactions with records in a gap are incomplete.
+                      type: boolean
                     skipTopics:
                       description: Topics that are not restored, as NAME or NAME-ID.
                       type: array
@@ -2200,6 +2205,32 @@ spec:
                             format: int64
                           highWatermark:
                             description: The source's high watermark at its last upload.
+                            type: integer
+                            format: int64
+                    missingRanges:
+                      description: The first 50 ranges that allowGaps has left out. The log of the restore lists all.
+                      type: array
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: object
+                        properties:
+                          topic:
+                            description: Name of the topic.
+                            type: string
+                          partition:
+                            description: Number of the partition.
+                            type: integer
+                            format: int64
+                          startOffset:
+                            description: The first missing offset.
+                            type: integer
+                            format: int64
+                          endOffset:
+                            description: The offset after the last missing one.
+                            type: integer
+                            format: int64
+                          openTransactions:
+                            description: Committed transactions that began before the range, and may have lost records in it.
                             type: integer
                             format: int64
                     offsetsMovedBack:

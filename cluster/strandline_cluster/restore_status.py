@@ -84,6 +84,7 @@ class BootstrapSpec(NamedTuple):
     source: Mapping[str, Any] | None
     skip_topics: frozenset[str]
     recovery_target: RecoveryTarget
+    allows_gaps: bool
 
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:
@@ -102,4 +103,5 @@ class BootstrapSpec(NamedTuple):
             source,
             frozenset(given.get("skipTopics") or ()),
             RecoveryTarget(given.get("recoveryTarget", RecoveryTarget.NEWEST)),
+            given.get("allowGaps", False),
         )

@@ -12,6 +12,7 @@ Topic manifests are always the newest ones.
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
@@ -105,9 +106,12 @@ async def _cut_partition(
             }
         return await _cut_manifest(store, FoundPartition(keys, latest.highest_epoch, manifest, pages), cut)
     except (FormatError, NoSuchObject) as error:
-        cause = f"{error} is missing" if isinstance(error, NoSuchObject) else error
-        problem = f"the restore point needs {keys.key(cut.manifest)} and its objects, but {cause}"
-        return FoundPartition(keys, latest.highest_epoch, problem=problem)
+        return FoundPartition(keys, latest.highest_epoch, problem=_problem(keys.key(cut.manifest), error))
+
+
+def _problem(manifest_key: str, error: Exception) -> str:
+    cause = f"{error} is missing" if isinstance(error, NoSuchObject) else error
+    return f"the restore point needs {manifest_key} and its objects, but {cause}"
 
 
 async def _cut_manifest(store: ObjectStore, named: FoundPartition, cut: Cut) -> FoundPartition:
@@ -128,9 +132,14 @@ async def _cut_manifest(store: ObjectStore, named: FoundPartition, cut: Cut) -> 
                 parts.append(entry)
             elif entry.start_offset < cut.end_offset:
                 derivation = Derivation(entry, cut)
-                new = (await derive(store, entry.key(named.keys), derivation)).entry
+                try:
+                    new = (await derive(store, entry.key(named.keys), derivation)).entry
+                    derived[new.name] = derivation
+                except (FormatError, NoSuchObject) as error:
+                    new = replace(entry, end_offset=min(entry.end_offset, cut.end_offset))
+                    problem = _problem(named.keys.key(manifest.name), error)
+                    named = replace(named, problem=problem, unreadable=named.unreadable | {entry.name})
                 parts.append(new)
-                derived[new.name] = derivation
     return replace(named, manifest=_ending_at(manifest, parts, cut.end_offset), derived=derived)
 
 
@@ -139,3 +148,44 @@ def _ending_at(manifest: Manifest, parts: Sequence[Part], end_offset: int) -> Ma
     return replace(
         manifest, parts=tuple(parts), end_offset=end_offset, high_watermark=end_offset, epochs=epochs
     )
+
+
+async def write_after_expiry(
+    store: ObjectStore, cluster_id: UUID, point: Point, newest: Sequence[FoundTopic]
+) -> int | None:
+    """Return the time of a manifest that shows that the cluster ran on without replacing the point, or None.
+
+    A manifest's time comes from its leader's clock, which may have been ahead. It therefore counts only if the manifest is
+    newer than the one that the point names, and if that one does not show the same error. Raises like `at_point`.
+    """
+    suspects = [
+        (partition.keys, partition.manifest)
+        for topic in newest
+        for partition in topic.partitions
+        if partition.manifest is not None
+        and partition.manifest.written_at_ms > point.expires_at_ms
+        and not topic.is_deleted
+    ]
+    if not suspects:
+        return None
+    cuts = (await load_parts(store, cluster_id, point)).cuts
+    for keys, manifest in sorted(suspects, key=lambda suspect: -suspect[1].written_at_ms):
+        partition_id = (keys.topic_id, keys.partition)
+        cut = cuts.get(partition_id, Cut(0))
+        if partition_id in point.uncovered or (
+            cut.manifest is None and manifest.upload_from <= cut.end_offset
+        ):
+            continue
+        if cut.manifest is not None:
+            if manifest.name <= cut.manifest:
+                continue
+            with contextlib.suppress(FormatError, NoSuchObject):
+                named = await read_manifest(store, keys, cut.manifest)
+                if (
+                    0
+                    <= manifest.written_at_ms - named.written_at_ms
+                    <= point.expires_at_ms - point.taken_at_ms
+                ):
+                    continue
+        return manifest.written_at_ms
+    return None

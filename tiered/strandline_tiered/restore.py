@@ -37,7 +37,14 @@ from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import encode_manifest
 from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
-from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected, read_exactly
+from strandline_tiered.object_store import (
+    NoSuchObject,
+    ObjectInfo,
+    ObjectStore,
+    Rejected,
+    put_verified,
+    read_exactly,
+)
 from strandline_tiered.offsets_snapshot import encode_offsets
 from strandline_tiered.point_cut import Derivation
 from strandline_tiered.point_objects import derive
@@ -213,11 +220,13 @@ class BucketRestore:
             raise error
         await self.topic_manifests(topics)
 
-    async def partitions(self, partitions: Sequence[PartitionPlan]) -> dict[PartitionKeys, NoSuchObject]:
-        """Write the objects and manifests of partitions. Raises FormatError, Rejected, Unavailable.
+    async def partitions(
+        self, partitions: Sequence[PartitionPlan]
+    ) -> dict[PartitionKeys, NoSuchObject | FormatError]:
+        """Write the objects and manifests of partitions. Raises Rejected, Unavailable.
 
-        Return the partitions whose manifests were not written because a source object was missing. These partitions
-        are subtracted from `progress`.
+        Return the partitions whose manifests were not written because a source object was missing or damaged. These
+        partitions are subtracted from `progress`.
         """
         progress, missing = self.progress, {}
         progress.objects_total += sum(len(partition.copies) for partition in partitions)
@@ -227,7 +236,7 @@ class BucketRestore:
             done: list[Entry] = []
             try:
                 await self._partition(plan, done)
-            except NoSuchObject as error:
+            except (NoSuchObject, FormatError) as error:
                 missing[plan.keys] = error
                 progress.objects -= len(done)
                 progress.bytes -= sum(entry.object_bytes for entry in done)
@@ -291,7 +300,9 @@ class BucketRestore:
     async def _copy(self, plan: PartitionPlan, planned: ObjectCopy, present: int | None) -> None:
         entry, progress = planned.entry, self.progress
         is_reusable = present is not None and await self._copier.is_intact(plan.keys, entry, planned.target)
-        if not is_reusable:
+        if not is_reusable and planned.content is not None:
+            await put_verified(self._store, planned.target, (planned.content,))
+        elif not is_reusable:
             await self._copier.copy(plan.keys, entry, planned.source, planned.target, planned.derivation)
         progress.objects += 1
         progress.bytes += entry.object_bytes

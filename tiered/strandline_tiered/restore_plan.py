@@ -59,6 +59,17 @@ DEFAULT_PARTITIONS = 50
 """The default partition count of the internal topics, used if one has no topic manifest."""
 
 
+class Gap(NamedTuple):
+    """The offsets [start_offset, end_offset), which a manifest lists and no usable object has.
+
+    `open_transactions` counts the committed transactions that were open at the start of the gap.
+    """
+
+    start_offset: int
+    end_offset: int
+    open_transactions: int
+
+
 @dataclass(frozen=True, slots=True)
 class FoundPartition:
     """A partition found in the bucket, with its newest `manifest`, if any, and the entries of that manifest's `pages`.
@@ -76,6 +87,19 @@ class FoundPartition:
     problem: str = ""
     derived: Mapping[SegmentName, Derivation] = field(default_factory=dict)
     lacks_manifest: bool = False
+    unreadable: frozenset[SegmentName] = frozenset()
+    """The objects from which a restore to a point could not derive its own. The partition then has a `problem`."""
+    gaps: tuple[Gap, ...] = ()
+    """What a restore that allows gaps has removed from `manifest`."""
+    fillers: Mapping[SegmentName, bytes] = field(default_factory=dict)
+    """The contents of the new objects that cover these gaps."""
+    has_older_copy: bool = False
+    """Whether such a restore uses objects that a rewrite of the compacted log had replaced."""
+
+    def stored_entry(self, entry: Entry) -> Entry:
+        """Return the entry of the stored object from which an entry of `manifest` is copied or derived."""
+        derivation = self.derived.get(entry.name)
+        return derivation.source if derivation is not None else entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +182,8 @@ class ObjectCopy:
     entry: Entry
     target: str
     derivation: Derivation | None = None
+    content: bytes | None = None
+    """The object itself, if it covers a gap and has no source."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,8 +206,10 @@ class PartitionPlan:
 
     @property
     def gap(self) -> int:
-        """A lower bound on the number of committed records that never reached the bucket."""
-        return max(0, self.former_high_watermark - self.manifest.end_offset)
+        """A lower bound on the number of committed records that the bucket lacks."""
+        fillers = [copy.entry for copy in self.copies if copy.content is not None]
+        filled = sum(entry.end_offset - entry.start_offset for entry in fillers)
+        return filled + max(0, self.former_high_watermark - self.manifest.end_offset)
 
     @property
     def object_bytes(self) -> int:
@@ -334,9 +362,10 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
         entries = found.pages[part.name] if isinstance(part, PageRef) else (part,)
         for entry in entries:
             target = keys.key(entry.name)
-            derivation = found.derived.get(entry.name)
-            source = derivation.source if derivation is not None else entry
-            copies[target] = ObjectCopy(source.key(found.keys), entry, target, derivation)
+            source = found.stored_entry(entry).key(found.keys)
+            copies[target] = ObjectCopy(
+                source, entry, target, found.derived.get(entry.name), found.fillers.get(entry.name)
+            )
         if isinstance(part, Entry):
             parts.append(replace(part, origin=""))
         else:

@@ -206,6 +206,11 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     show_default=True,
     help="point returns to the last restore point, where transactions are whole. newest restores all uploads.",
 )
+@click.option(
+    "--allow-gaps",
+    is_flag=True,
+    help="Leave out the records of missing or damaged objects, and report each gap.",
+)
 @click.option("--deep", is_flag=True, help="Read every copy back; check every block and every batch.")
 @click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
 @_json_option
@@ -219,6 +224,7 @@ def restore(
     include_deleted: bool,
     brokers: int | None,
     recovery_target: str,
+    allow_gaps: bool,
     deep: bool,
     dry_run: bool,
     as_json: bool,
@@ -242,6 +248,7 @@ def restore(
         dry_run,
         deep,
         RecoveryTarget(recovery_target.capitalize()),
+        allow_gaps,
     )
 
     def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:

@@ -27,7 +27,7 @@ from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import Report
-from strandline_cli.restore.source import StalledError, find_by_id, source_of
+from strandline_cli.restore.source import StalledError, UnusableObjectsError, find_by_id, source_of
 from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_cli.store.stored_cluster import read_world
@@ -69,6 +69,7 @@ class RestoreOptions:
     dry_run: bool
     deep: bool
     target: RecoveryTarget = RecoveryTarget.NEWEST
+    allows_gaps: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +160,7 @@ async def _restore(
         target=options.target,
         strict=True,
         deep=options.deep,
+        allows_gaps=options.allows_gaps,
     )
     procedure = Restore(copy, Target(store, destination.namespace, name, world.cluster, options.brokers))
     await procedure.prepare()
@@ -166,8 +168,10 @@ async def _restore(
         raise StalledError(
             "InvalidSelection", "all topics are deleted; restore them with --include-deleted or --topic"
         )
-    _continue_earlier_run(procedure, world)
-    if not options.dry_run:
+    await _continue_earlier_run(procedure, world)
+    if options.dry_run:
+        await copy.check_objects()
+    else:
         if world.state is None:
             await store.create(
                 CLUSTER_STATE, ClusterState(cluster=name, cluster_id=str(cluster_id)).to_object()
@@ -222,7 +226,7 @@ async def _check_unused(destination: Destination, world: World, source: UUID) ->
         raise StalledError(_NOT_EMPTY, f"it is being restored from {former}")
 
 
-def _continue_earlier_run(procedure: Restore, world: World) -> None:
+async def _continue_earlier_run(procedure: Restore, world: World) -> None:
     """Keep the topics of an earlier run in the plan. Raise StalledError if the plan contradicts that run."""
     ids = {sets.topic_name: sets.topic_id for sets in world.sets if not sets.deleting}
     for plan in procedure.copy.topics.topics:
@@ -233,7 +237,7 @@ def _continue_earlier_run(procedure: Restore, world: World) -> None:
     # A topic that is restored empty has a Topic and no partitions yet.
     empty = {topic.topic_name for topic in world.topics} - ids.keys()
     if ids or empty:
-        procedure.copy.keep(frozenset(empty | {f"{name}-{topic_id}" for name, topic_id in ids.items()}))
+        await procedure.copy.keep(frozenset(empty | {f"{name}-{topic_id}" for name, topic_id in ids.items()}))
     planned = {*INTERNAL_TOPICS, *(plan.keys.topic for plan in procedure.copy.topics.topics)}
     if lost := sorted(ids.keys() - planned):
         # This run would delete the copies of these topics.
@@ -313,7 +317,10 @@ async def _explain(
         return f"{error.problem}{newest}"
     if error.reason == "Damaged" and error.advice:
         verify = f"strandline tier verify --deep --cluster {options.source}"
-        return f"{error.problem}. --leave-out TOPIC restores all but a topic; `{verify}` shows all damage{newest}"
+        advice = f"--leave-out TOPIC restores all but a topic; `{verify}` shows all damage{newest}"
+        if isinstance(error, UnusableObjectsError):
+            advice = f"--allow-gaps leaves out only the records of unusable objects, and reports each gap; {advice}"
+        return f"{error.problem}. {advice}"
     if error.reason != _NOT_EMPTY:
         return error.problem
     problem = f"{destination.where} is not empty: {error.problem}"
@@ -357,6 +364,7 @@ def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
     yield from (word for flag, value in values if value for word in (flag, str(value)))
     flags = (
         ("--include-deleted", choice.include_deleted),
+        ("--allow-gaps", options.allows_gaps),
         ("--deep", options.deep),
         ("--dry-run", options.dry_run),
     )

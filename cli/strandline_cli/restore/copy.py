@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from uuid import UUID
 
 from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_cli.restore.gaps import without_unusable_objects
 from strandline_cli.restore.objects import tiers
-from strandline_cli.restore.source import Source, StalledError
+from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError
 from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
 from strandline_cluster.internal_topics import partition_for
 from strandline_cluster.restore_status import RecoveryTarget
 from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import PartitionKeys
-from strandline_tiered.object_store import NoSuchObject, ObjectStore
-from strandline_tiered.restore import BucketRestore, has_changed, read_partition
+from strandline_tiered.keys import PartitionKeys, TopicKeys
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.restore import READS_AT_ONCE, BucketRestore, has_changed, read_partition
 from strandline_tiered.restore_plan import (
+    INTERNAL_TOPICS,
     Choice,
     FoundPartition,
     FoundTopic,
@@ -27,6 +29,7 @@ from strandline_tiered.restore_plan import (
     plan_topics,
     with_sequence,
 )
+from strandline_tiered.workers import run_workers
 
 _MAX_ROUNDS = 20
 _MAX_PROBLEMS = 5
@@ -36,6 +39,7 @@ class Copy:
     """One attempt to copy `source` into the prefix of `target_id` in `bucket`.
 
     With `strict`, every name in `choice` must match a topic. `deep` reads every copy back and verifies its batches.
+    `allows_gaps` leaves out the records of missing and damaged objects instead of stalling.
     """
 
     def __init__(
@@ -50,6 +54,7 @@ class Copy:
         target: RecoveryTarget = RecoveryTarget.NEWEST,
         strict: bool = False,
         deep: bool = False,
+        allows_gaps: bool = False,
     ) -> None:
         self.source = source
         self.bucket = bucket
@@ -59,6 +64,10 @@ class Copy:
         self.started_at_ms = started_at_ms
         self._target = target
         self._strict = strict
+        self._allows_gaps = allows_gaps
+        self._searched: set[TopicKeys] = set()
+        self.undescribed: list[str] = []
+        """The topics that are left out because they have no topic manifest."""
         self._writer = BucketRestore(
             bucket,
             log_check=BatchCheck if deep else None,
@@ -87,7 +96,72 @@ class Copy:
                 f"there is no topic {', '.join(unknown)} in the bucket; `strandline tier ls` shows the names and ids",
             )
         self.choice = self.choice._replace(left_out=self.choice.left_out - {*self.choice.unknown(self.found)})
+        await self._leave_out_unusable()
         self._plan()
+
+    @property
+    def _selected(self) -> list[FoundTopic]:
+        """The topics whose records may be copied."""
+        topics = [
+            topic for topic in self.found if topic.keys.topic not in INTERNAL_TOPICS and not topic.is_purged
+        ]
+        return [topic for topic in topics if self.choice.includes(topic)]
+
+    async def _leave_out_unusable(self) -> None:
+        """If gaps are allowed, remove from the selected topics what the bucket lacks."""
+        if not self._allows_gaps:
+            return
+        # A topic that the user has named must not be left out as a whole.
+        if not self.choice.topics:
+            self.undescribed += [
+                topic.label for topic in self._selected if not (topic.manifest or topic.problem)
+            ]
+            self.choice = self.choice._replace(left_out=self.choice.left_out.union(self.undescribed))
+        topics = [topic for topic in self._selected if topic.keys not in self._searched]
+        self._searched.update(topic.keys for topic in topics)
+        usable = await self._search([partition for topic in topics for partition in topic.partitions])
+        self.found = [
+            replace(
+                topic,
+                partitions=tuple(usable.get(partition.keys, partition) for partition in topic.partitions),
+            )
+            for topic in self.found
+        ]
+
+    async def _search(
+        self, partitions: Sequence[FoundPartition], *, deep: bool = False
+    ) -> dict[PartitionKeys, FoundPartition]:
+        """Return the partitions without their unusable objects. Raises SourceChangedError, ObjectStoreError."""
+        waiting, usable = iter(partitions), {}
+
+        async def work() -> None:
+            for partition in waiting:
+                usable[partition.keys] = await without_unusable_objects(
+                    self.source.bucket,
+                    partition,
+                    is_at_point=self.state.is_at_point(partition.keys),
+                    deep=deep,
+                )
+
+        await run_workers(READS_AT_ONCE, work)
+        if self.state.point is not None and any(partition.gaps for partition in usable.values()):
+            await check_point(self.source, self.state.point)
+        return usable
+
+    async def check_objects(self) -> None:
+        """For a dry run, raise the StalledError that a gap would cause in `run`."""
+        if self._allows_gaps:
+            return
+        planned = {topic.keys.topic_id for topic in self.topics.topics}
+        partitions = [
+            partition
+            for topic in self.found
+            if topic.keys.topic_id in planned
+            for partition in topic.partitions
+        ]
+        for keys, partition in sorted((await self._search(partitions)).items()):
+            if partition.gaps or partition.has_older_copy:
+                raise self._damaged(f"topic {keys.topic} has lost objects under {keys.prefix}")
 
     def _plan(self) -> None:
         plan = plan_topics(self.found, target=self.target_id, choice=self.choice, tiers=tiers)
@@ -112,13 +186,18 @@ class Copy:
 
     def _damaged(self, problem: str) -> StalledError:
         error = self.source.damaged(problem)
-        if self.state.point is None:
-            return error
-        return StalledError(error.reason, problem, f"{error.advice}. {unusable(problem).advice}")
+        advice = error.advice if self.state.point is None else f"{error.advice}. {unusable(problem).advice}"
+        if self._allows_gaps:
+            return StalledError(error.reason, problem, advice)
+        advice += (
+            ". With spec.bootstrap.allowGaps, the restore leaves out only the records of unusable objects"
+        )
+        return UnusableObjectsError(error.reason, problem, advice)
 
-    def keep(self, topics: frozenset[str]) -> None:
+    async def keep(self, topics: frozenset[str]) -> None:
         """Add the topics that an earlier run restored to the plan. Raises StalledError."""
         self.choice = self.choice._replace(kept=topics)
+        await self._leave_out_unusable()
         self._plan()
 
     @property
@@ -127,15 +206,12 @@ class Copy:
 
     async def run(self) -> None:
         """Write all objects. Raises StalledError, SourceChangedError, ObjectStoreError."""
-        missing: Mapping[PartitionKeys, NoSuchObject] = {}
+        missing: Mapping[PartitionKeys, Exception] = {}
         for _ in range(_MAX_ROUNDS):
             partitions = (partition for topic in self._planned for partition in topic.partitions)
-            try:
-                missing = await self._writer.partitions(
-                    [partition for partition in partitions if not missing or partition.keys in missing]
-                )
-            except FormatError as error:
-                raise self._damaged(str(error)) from error
+            missing = await self._writer.partitions(
+                [partition for partition in partitions if not missing or partition.keys in missing]
+            )
             if not missing:
                 break
             if self.state.point is not None:
@@ -151,22 +227,36 @@ class Copy:
             self.source.bucket, self.source.cluster_id, self.state.newest
         )
 
-    async def _reread(self, topic: FoundTopic, missing: Mapping[PartitionKeys, NoSuchObject]) -> FoundTopic:
-        """Return the topic with the current manifests of the partitions that lost an object.
-
-        A loss that no newer manifest explains becomes a problem, which stalls the restore unless the topic is deleted.
-        """
+    async def _reread(self, topic: FoundTopic, failed: Mapping[PartitionKeys, Exception]) -> FoundTopic:
+        """Return the topic with new descriptions of the partitions whose copy has failed."""
         partitions: list[FoundPartition] = []
         for old in topic.partitions:
-            error = missing.get(old.keys._replace(cluster_id=self.target_id))
-            is_fixed = error is None or self.state.is_at_point(old.keys)
-            new = old if is_fixed else await read_partition(self.source.bucket, old.keys)
-            if error is not None and new.manifest is None and not topic.is_deleted:
-                raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
-            if error is not None and new.manifest in (None, old.manifest):
-                new = replace(old, problem=f"topic {topic.keys.topic} has lost the object {error}")
-            partitions.append(new)
+            error = failed.get(old.keys._replace(cluster_id=self.target_id))
+            partitions.append(old if error is None else await self._reread_partition(topic, old, error))
         return replace(topic, partitions=tuple(partitions))
+
+    async def _reread_partition(
+        self, topic: FoundTopic, old: FoundPartition, error: Exception
+    ) -> FoundPartition:
+        """Return a partition with its current manifest, and without its unusable objects if gaps are allowed.
+
+        A failure that neither explains becomes a problem, which stalls the restore unless the topic is deleted.
+        """
+        if self.state.is_at_point(old.keys):
+            (at_point,) = (other for other in self.state.topics if other.keys == topic.keys)
+            (new,) = (partition for partition in at_point.partitions if partition.keys == old.keys)
+        else:
+            new = await read_partition(self.source.bucket, old.keys)
+        if new.manifest is None and not (new.problem or topic.is_deleted):
+            raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
+        is_damage = isinstance(error, FormatError)
+        if self._allows_gaps:
+            new = (await self._search([new], deep=is_damage))[new.keys]
+        if new.manifest not in (None, old.manifest):
+            return new
+        return replace(
+            old, problem=str(error) if is_damage else f"topic {topic.keys.topic} has lost the object {error}"
+        )
 
 
 def _has_data(topic: FoundTopic) -> bool:

@@ -44,13 +44,13 @@ class PointReport:
             :_MAX_LISTED
         ]
 
-    @property
-    def verdict(self) -> str:
-        """One sentence, without its period, about the state that came back."""
+    def verdict(self, partitions_with_gaps: int) -> str:
+        """Return one sentence, without its period, about the state that came back."""
         exceptions = [
             f"{plural(count, noun)} that {what}"
             for count, noun, what in (
                 (self._uncovered_count, "partition", "the point does not cover"),
+                (partitions_with_gaps, "partition", "lost objects"),
                 (self._absent_count, "topic", "did not come back"),
             )
             if count

@@ -11,6 +11,7 @@ from typing import Any
 
 from strandline_cli.restore.access import RestoredAccess
 from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.gap_report import GapReport
 from strandline_cli.restore.point_report import PointReport
 from strandline_cli.restore.target import matches_flush
 from strandline_cli.text import format_table, plural
@@ -62,6 +63,10 @@ class Report:
         self._skipped = [label for label, _ in copy.topics.skipped if label not in purged]
         self._deleted = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
         self._shrunk = [topic for topic in self._topics if topic.manifest.replicas > brokers]
+        with_deleted = restored | {topic.keys.topic_id for topic in copy.topics.deleted}
+        self.gaps = GapReport(
+            [topic for topic in copy.found if topic.keys.topic_id in with_deleted], copy.undescribed
+        )
         point = copy.state.point
         self._point = PointReport(point, copy.state, restored, copy.source.cluster_id) if point else None
         self._obstacle = self._exactly_once_obstacle()
@@ -76,6 +81,8 @@ class Report:
     def _exactly_once_obstacle(self) -> str:
         """Return why the records and offsets may not be all those of a flush with stopped applications, or ""."""
         copy = self.copy
+        if self.gaps.ranges or self.gaps.stale_partitions:
+            return "objects were missing or damaged"
         # Part of a transaction may be in any topic, so every topic must be complete.
         opted_out = [
             topic.keys.topic
@@ -96,6 +103,7 @@ class Report:
         return ""
 
     def _record_warnings(self) -> Iterator[str]:
+        yield from self.gaps.warnings()
         if self._point is not None:
             yield from self._point.warnings()
         if self.copy.state.warning:
@@ -161,7 +169,7 @@ class Report:
         if self._flush is not None and self.exactly_once:
             return f"as of the flush at {format_time(self._flush.requested_at_ms)}; exactly-once holds"
         if self._point is not None:
-            return self._point.verdict
+            return self._point.verdict(len({missing.keys for missing in self.gaps.ranges}))
         return f"Exactly-once does not hold, because {self._obstacle}"
 
     def status_fields(self) -> dict[str, Any]:
@@ -196,6 +204,7 @@ class Report:
             "accessStateTime": format_time(record.written_at_ms) if record else None,
             "knownGap": sum(partition.gap for partition in gaps),
             "gaps": [{"topic": partition.keys.topic, **_ends(partition)} for partition in gaps[:MAX_LISTED]],
+            "missingRanges": [missing.to_object() for missing in self.gaps.ranges[:MAX_LISTED]] or None,
             "offsetsMovedBack": sum(group.clamped for group in groups),
             "emptyTopics": self._empty[:MAX_LISTED],
             "skippedTopics": self._skipped[:MAX_LISTED],
@@ -251,6 +260,7 @@ class Report:
             "access": self._access_object() if self.is_done and self._source.access_record else None,
             "exactlyOnce": self.exactly_once,
             "point": self._point.to_object() if self._point else None,
+            "missingRanges": [missing.to_object() for missing in self.gaps.ranges],
             "notes": self.notes,
             "warnings": self.warnings,
             "progress": asdict(self.copy.progress) if self.is_done else None,
@@ -269,7 +279,7 @@ class Report:
         ):
             if rows:
                 yield from ("", format_table(columns, [list(map(str, row)) for row in rows]))
-        yield from ("", self._verdict, *self.notes)
+        yield from ("", self._verdict, *map(str, self.gaps.ranges), *self.notes)
         if offsets.keys is None:
             yield "the bucket has no group offsets"
         for label, why in self.copy.topics.skipped:

@@ -190,6 +190,7 @@ class Attempt:
                 attempt=int(self._kept["attempt"] or 0) + 1,
                 started_at_ms=self._started_at_ms,
                 target=self._spec.recovery_target,
+                allows_gaps=self._spec.allows_gaps,
             )
             restore = Restore(copy, self._target(self._cluster))
             await restore.prepare()
@@ -254,6 +255,8 @@ class Attempt:
         restore.check_target(self._target(cluster))
         now_ms, report = self._platform.now_ms(), restore.report()
         report.warnings[:0] = warnings
+        for missing in report.gaps.ranges:
+            logger.warning("%s", missing)  # the status has only the first ones
         await self._write(
             RestorePhase.COMPLETED,
             restore.state_operations(state, now_ms),

@@ -24,6 +24,10 @@ class StalledError(Exception):
         self.reason, self.problem, self.advice = reason, problem, advice
 
 
+class UnusableObjectsError(StalledError):
+    """The restore has stalled at missing or damaged objects, which it could leave out if gaps were allowed."""
+
+
 @dataclass(frozen=True, slots=True)
 class Source:
     """The cluster to restore. `is_elsewhere` means that `bucket` is not the new cluster's.

@@ -13,12 +13,13 @@ from strandline_tiered.envelope import FormatError
 from strandline_tiered.flush_digest import contents_digest
 from strandline_tiered.keys import PartitionKeys
 from strandline_tiered.object_store import NoSuchObject
-from strandline_tiered.point_restore import at_point
+from strandline_tiered.point_restore import at_point, write_after_expiry
 from strandline_tiered.restore import read_cluster
 from strandline_tiered.restore_plan import FoundTopic
 from strandline_tiered.restore_point import Point, load_newest_point
 
 POINT_UNUSABLE = "PointUnusable"
+_LOST_PART = "a part of the restore point is missing or unreadable"
 
 
 class SourceChangedError(Exception):
@@ -56,7 +57,7 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
         return SourceState(newest, newest)
     if target is RecoveryTarget.NEWEST:
         warning = ""
-        if point is not None and not _obstacle(point, newest):
+        if point is not None and not await _obstacle(source, point, newest):
             warning = (
                 f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
                 "whole; to use it, restore again with the recovery target Point"
@@ -68,31 +69,31 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
         return SourceState(
             newest, newest, warning="the source has no restore point, so all uploads are restored"
         )
-    if obstacle := _obstacle(point, newest):
+    if obstacle := await _obstacle(source, point, newest):
+        await check_point(source, point)
         raise unusable(obstacle)
     try:
         topics, left_behind = await at_point(source.bucket, source.cluster_id, point, newest)
     except (FormatError, NoSuchObject) as error:
         await check_point(source, point)
-        raise unusable(f"a part of the restore point is missing or unreadable: {error}") from error
+        raise unusable(f"{_LOST_PART}: {error}") from error
     if any(topic.damage for topic in topics):
         await check_point(source, point)
     return SourceState(newest, topics, point, left_behind)
 
 
-def _obstacle(point: Point, newest: Sequence[FoundTopic]) -> str:
-    """Return why a point must not be restored, or an empty string."""
+async def _obstacle(source: Source, point: Point, newest: Sequence[FoundTopic]) -> str:
+    """Return why a point must not be restored, or an empty string. Raises ObjectStoreError."""
     time = format_time(point.taken_at_ms)
     if point.withdrawn:
         return f"the source's restore point was withdrawn at {time}, because {point.withdrawn}"
-    if (last_write_ms := _last_write_ms(newest)) > point.expires_at_ms:
+    try:
+        last_write_ms = await write_after_expiry(source.bucket, source.cluster_id, point, newest)
+    except (FormatError, NoSuchObject) as error:
+        return f"{_LOST_PART}: {error}"
+    if last_write_ms is not None:
         return f"the restore point is from {time}, but the source kept uploading until {format_time(last_write_ms)}"
     return ""
-
-
-def _last_write_ms(topics: Sequence[FoundTopic]) -> int:
-    manifests = (partition.manifest for topic in topics for partition in topic.partitions)
-    return max((manifest.written_at_ms for manifest in manifests if manifest is not None), default=0)
 
 
 def unusable(problem: str) -> StalledError:

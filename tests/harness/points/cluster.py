@@ -169,9 +169,11 @@ class Restored:
         return [seen.value for seen in self.records[topic, index]]
 
 
-async def restore(directory, bucket, cluster_id, target="Point", *, inspect=None, **spec):
+async def restore(directory, bucket, cluster_id, target="Point", *, inspect=None, allow_gaps=False, **spec):
     """Restore into a new cluster of one broker and read everything. `inspect` then gets a connection to the broker."""
     bootstrap = {"fromBucket": "Required", "clusterId": str(cluster_id), "recoveryTarget": target}
+    if allow_gaps:
+        bootstrap["allowGaps"] = True
     async with site(directory, bucket, bootstrap=bootstrap, **spec) as place:
         place.start_restore()
         await until(lambda: place.status.get("phase") in ("Completed", "Stalled"))

@@ -115,7 +115,10 @@ def fall_back_to_newest():
 
 
 def ignore_expiry():
-    return [(target, "_last_write_ms", lambda topics: 0)]
+    async def never(*_):
+        return None
+
+    return [(target, "write_after_expiry", never)]
 
 
 def roll_during_the_hold():

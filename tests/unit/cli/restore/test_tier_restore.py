@@ -197,6 +197,22 @@ def test_a_missing_segment_is_reported_and_the_restore_can_resume(bucket: Path, 
     assert cluster_id(data_dir) == before
 
 
+def test_a_gap_is_reported_and_a_later_run_closes_it(bucket: Path, data_dir: Path) -> None:
+    file = min(bucket.glob(f"{OLD}/topics/orders-*/0/*.seg"))
+    whole = file.read_bytes()
+    file.unlink()
+    refused(bucket, data_dir, "--allow-gaps", "--dry-run")
+    refused(bucket, data_dir, "--allow-gaps")
+    result = restore(bucket, data_dir, "--allow-gaps")
+    assert result.exit_code == 0, result.output
+    assert " to 19 are missing; consumers skip them" in result.output
+    file.write_bytes(whole)
+    report = json.loads(restore(bucket, data_dir, "--allow-gaps", "--json").stdout)
+    assert report["missingRanges"] == []
+    assert min(bucket.glob(f"{report['clusterId']}/topics/orders-*/0/*.seg")).read_bytes() == whole
+    assert len(list(bucket.glob(f"{report['clusterId']}/topics/orders-*/0/*.seg"))) == 2
+
+
 def refused(bucket: Path, data_dir: Path, message: str, *arguments: str, source: object = OLD) -> None:
     result = restore(bucket, data_dir, *arguments, source=source)
     assert (result.exit_code, message in result.output) == (1, True), result.output

@@ -1,0 +1,226 @@
+"""Builds the segment object that takes the place of missing records in a restored partition (design 7.7).
+
+A manifest has no holes. A *filler* covers the gap with empty batches, which consumers skip as in a compacted log. It also
+has a marker for each transaction that ended in the gap. Otherwise that transaction would stay open, or share the outcome of
+its producer's next one. The object before the gap shows which transactions were open, and which of them were aborted.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import aclosing
+from itertools import pairwise
+from typing import NamedTuple
+from uuid import uuid5
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.log.producers import CorruptSnapshot, ProducerEntry, decode
+from strandline_broker.log.transactions import AbortedTransaction, decode_aborted, encode_aborted
+from strandline_broker.wire.batch import (
+    BatchHeader,
+    build_batch,
+    build_end_txn_marker,
+    iter_batches,
+    iter_records,
+    read_end_txn_marker,
+    set_max_timestamp_and_crc,
+)
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.epochs import epoch_at
+from strandline_tiered.keys import SegmentName
+from strandline_tiered.manifest import Entry, Manifest
+from strandline_tiered.object_store import ObjectStore, PartsSource, pieces
+from strandline_tiered.point_objects import derive
+from strandline_tiered.restore_plan import FoundPartition
+from strandline_tiered.segment_object import Companions, SegmentInfo, build, parse_tail
+from strandline_tiered.verify import READ_BYTES
+
+_MAX_BATCH_OFFSETS = 1 << 30
+
+
+class ObjectEnd(NamedTuple):
+    """The transactions that a segment object records. `open_transactions` are those without a marker at `end_offset`."""
+
+    end_offset: int = 0
+    open_transactions: Sequence[ProducerEntry] = ()
+    aborted: Sequence[AbortedTransaction] = ()
+
+    def abort_offset(self, producer: ProducerEntry) -> int | None:
+        """Return the offset of an open transaction's abort marker, or None if the transaction was committed."""
+        markers = (entry.last_offset for entry in self.aborted if entry.producer_id == producer.producer_id)
+        return min((offset for offset in markers if offset >= self.end_offset), default=None)
+
+    def with_aborts_of(self, earlier: ObjectEnd) -> ObjectEnd:
+        """Add the aborted transactions that an earlier object lists and that are still open here.
+
+        An object that was uploaded after a cleaning omits them, although the earlier object still has their records.
+        """
+        known_markers = {entry.last_offset for entry in self.aborted}
+        pending = [entry for entry in earlier.aborted if entry.last_offset >= self.end_offset]
+        omitted = [entry for entry in pending if entry.last_offset not in known_markers]
+        producer_ids = {entry.producer_id for entry in pending} - {
+            producer.producer_id for producer in self.open_transactions
+        }
+        producers = [
+            producer for producer in earlier.open_transactions if producer.producer_id in producer_ids
+        ]
+        return ObjectEnd(self.end_offset, [*self.open_transactions, *producers], [*self.aborted, *omitted])
+
+    @property
+    def committed_later(self) -> list[ProducerEntry]:
+        """The open transactions that were committed after the object's end."""
+        return [producer for producer in self.open_transactions if self.abort_offset(producer) is None]
+
+
+class Marker(NamedTuple):
+    """The end of a producer's transaction."""
+
+    producer: ProducerEntry
+    is_commit: bool
+
+
+async def read_object_end(store: ObjectStore, partition: FoundPartition, entry: Entry) -> ObjectEnd:
+    """Read the transactions of an object as it will be restored. Raises FormatError, ObjectStoreError."""
+    key = partition.stored_entry(entry).key(partition.keys)
+    try:
+        if (derivation := partition.derived.get(entry.name)) is not None:
+            _, info, companions, _ = await derive(store, key, derivation)
+        else:
+            tail = parse_tail(await store.get(key, entry.log_bytes, entry.object_bytes), entry.object_bytes)
+            info, companions = tail.footer.info, tail.companions
+        producers = decode(companions.producers) if companions.producers else []
+        aborted = decode_aborted(companions.aborted_transactions)
+    except (CorruptSnapshot, DecodeError) as error:
+        raise FormatError(f"{key}: {error}") from error
+    return ObjectEnd(
+        info.end_offset, [producer for producer in producers if producer.txn_first_offset >= 0], aborted
+    )
+
+
+async def lost_markers(
+    store: ObjectStore, partition: FoundPartition, gap: range, before: ObjectEnd, following: Sequence[Entry]
+) -> dict[int, Marker]:
+    """Return the markers of a filler by offset. `following` reaches the next gap. Raises FormatError, ObjectStoreError.
+
+    An abort marker returns to its offset. The offset of a commit marker is unknown. An extra one only divides a committed
+    transaction into two, so the following objects are read only if the gap has too few offsets.
+    """
+    markers = {}
+    for producer in before.open_transactions:
+        if (offset := before.abort_offset(producer)) is not None and offset in gap:
+            markers[offset] = Marker(producer, is_commit=False)
+    committed = before.committed_later
+    if following and len(markers) + len(committed) > len(gap):
+        committed = await _needing_a_marker(store, partition, committed, following)
+    free_offsets = [offset for offset in gap[: len(markers) + len(committed)] if offset not in markers]
+    for offset, producer in zip(free_offsets, committed, strict=False):
+        markers[offset] = Marker(producer, is_commit=True)
+    return markers
+
+
+async def _needing_a_marker(
+    store: ObjectStore,
+    partition: FoundPartition,
+    committed: Sequence[ProducerEntry],
+    following: Sequence[Entry],
+) -> list[ProducerEntry]:
+    """Return the committed transactions that neither stay open during `following` nor get a commit marker there."""
+    undecided = {producer.producer_id: producer for producer in committed}
+    for producer in (await read_object_end(store, partition, following[-1])).open_transactions:
+        if producer.txn_first_offset < following[0].start_offset:
+            undecided.pop(producer.producer_id, None)
+    needing = []
+    async with aclosing(_markers_in(store, partition, following)) as markers:
+        async for header, is_commit in markers:
+            if (ended := undecided.pop(header.producer_id, None)) is not None and not is_commit:
+                needing.append(ended)
+            if not undecided:
+                break
+    return [*needing, *undecided.values()]
+
+
+async def has_marker(store: ObjectStore, partition: FoundPartition, entry: Entry, offset: int) -> bool:
+    """Return whether an object has a marker at `offset`. Raises FormatError, ObjectStoreError."""
+    async with aclosing(_markers_in(store, partition, [entry])) as markers:
+        async for header, _ in markers:
+            if header.base_offset >= offset:
+                return header.base_offset == offset
+    return False
+
+
+async def _markers_in(
+    store: ObjectStore, partition: FoundPartition, entries: Sequence[Entry]
+) -> AsyncGenerator[tuple[BatchHeader, bool]]:
+    """Yield the header of each marker, and whether it is a commit. Raises FormatError, ObjectStoreError."""
+    for entry in entries:
+        key, data = partition.stored_entry(entry).key(partition.keys), b""
+        for start in range(entry.start_position, entry.log_bytes, READ_BYTES):
+            data += await store.get(key, start, min(start + READ_BYTES, entry.log_bytes))
+            batch_end = 0
+            try:
+                for position, header in iter_batches(data):
+                    batch_end = position + header.size
+                    if header.is_control and header.base_offset >= entry.start_offset:
+                        for marker in map(read_end_txn_marker, iter_records(data[position:batch_end])):
+                            yield header, marker is not None and marker[0]
+            except DecodeError as error:
+                raise FormatError(f"{key}: {error}") from error
+            data = data[batch_end:]
+
+
+def build_filler(
+    manifest: Manifest, gap: range, markers: Mapping[int, Marker], before: ObjectEnd
+) -> tuple[Entry, bytes]:
+    """Return the entry and the content of a filler. The name depends on the content, so no key is reused (invariant 4)."""
+    # The filler expires when the missing records would have.
+    lost = [part for part in manifest.parts if part.start_offset < gap.stop and part.end_offset > gap.start]
+    timestamp = max(0, *(part.max_timestamp for part in lost)) or manifest.written_at_ms
+    log = b"".join(_batches(manifest, gap, markers, timestamp))
+    epoch = manifest.name.leader_epoch
+    info = SegmentInfo(
+        manifest.topic_id, manifest.partition, epoch, gap.start, gap.stop, timestamp, timestamp
+    )
+    epochs = tuple(start for start in manifest.epochs if start.start_offset < gap.stop)
+    # A new leader commits the open transactions that the last object does not list.
+    aborted = sorted(
+        (entry for entry in before.aborted if entry.last_offset >= gap.stop),
+        key=lambda entry: entry.last_offset,
+    )
+    companions = Companions(aborted_transactions=encode_aborted(aborted), epochs=epochs)
+    content = b"".join(pieces(build(info, PartsSource([log]), companions)))
+    name = SegmentName(gap.start, epoch, uuid5(manifest.topic_id, hashlib.sha256(content).hexdigest()))
+    entry = Entry(gap.start, gap.stop, name, len(content), len(log), 0, timestamp, timestamp, bool(aborted))
+    return entry, content
+
+
+def _batches(
+    manifest: Manifest, gap: range, markers: Mapping[int, Marker], timestamp: int
+) -> Iterator[bytes]:
+    # Followers learn the start of each leader epoch from its first batch.
+    epoch_starts = [start.start_offset for start in manifest.epochs if start.start_offset in gap]
+    edges = {
+        *gap[::_MAX_BATCH_OFFSETS],
+        *epoch_starts,
+        *markers,
+        *(offset + 1 for offset in markers),
+        gap.stop,
+    }
+    for base_offset, end_offset in pairwise(sorted(edges)):
+        epoch = max(epoch_at(manifest.epochs, base_offset), 0)
+        if (marker := markers.get(base_offset)) is not None:
+            yield build_end_txn_marker(
+                commit=marker.is_commit,
+                producer_id=marker.producer.producer_id,
+                producer_epoch=marker.producer.epoch,
+                coordinator_epoch=max(marker.producer.coordinator_epoch, 0),
+                timestamp=timestamp,
+                base_offset=base_offset,
+                leader_epoch=epoch,
+            )
+        else:
+            batch = bytearray(
+                build_batch((), base_offset=base_offset, last_offset=end_offset - 1, leader_epoch=epoch)
+            )
+            set_max_timestamp_and_crc(batch, timestamp, log_append_time=False)
+            yield bytes(batch)

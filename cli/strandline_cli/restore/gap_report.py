@@ -1,0 +1,77 @@
+"""What a restore left out because objects were missing or damaged, for `report`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from strandline_cli.text import plural
+from strandline_operator.controller.conditions import first_names
+from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.restore_plan import FoundTopic, Gap
+
+
+class MissingRange(NamedTuple):
+    """A gap in one partition. `is_at_end` means that the restored partition ends where the gap begins."""
+
+    keys: PartitionKeys
+    gap: Gap
+    is_at_end: bool
+
+    def __str__(self) -> str:
+        start_offset, end_offset, open_transactions = self.gap
+        effect = "new records reuse these offsets" if self.is_at_end else "consumers skip them"
+        if open_transactions:
+            effect += (
+                f"; {plural(open_transactions, 'committed transaction')} began earlier and may be incomplete"
+            )
+        return f"{_name(self.keys)}: offsets {start_offset} to {end_offset - 1} are missing; {effect}"
+
+    def to_object(self) -> dict[str, Any]:
+        """Return an item of `missingRanges`."""
+        return {
+            "topic": self.keys.topic,
+            "partition": self.keys.partition,
+            "startOffset": self.gap.start_offset,
+            "endOffset": self.gap.end_offset,
+            "openTransactions": self.gap.open_transactions,
+        }
+
+
+class GapReport:
+    """The gaps of the restored `topics`. `undescribed` names the topics that were left out for lack of a topic manifest."""
+
+    def __init__(self, topics: Sequence[FoundTopic], undescribed: Sequence[str]) -> None:
+        self._undescribed = undescribed
+        self.ranges: list[MissingRange] = []
+        self.stale_partitions: list[str] = []
+        """The compacted partitions in which a key may have an outdated value."""
+        for partition in (partition for topic in topics for partition in topic.partitions):
+            if (manifest := partition.manifest) is None:
+                continue
+            for gap in partition.gaps:
+                self.ranges.append(MissingRange(partition.keys, gap, gap.end_offset > manifest.end_offset))
+            if partition.has_older_copy or (partition.gaps and manifest.compacted):
+                self.stale_partitions.append(_name(partition.keys))
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what the user must know."""
+        if self.ranges:
+            offsets = sum(missing.gap.end_offset - missing.gap.start_offset for missing in self.ranges)
+            names = list(dict.fromkeys(_name(missing.keys) for missing in self.ranges))
+            yield (
+                f"missing or damaged objects left {plural(len(self.ranges), 'gap')} with {plural(offsets, 'offset')} "
+                f"({first_names(names)}). A committed transaction with records in a gap is incomplete, and its other "
+                "records and group offsets stay committed. Aborted records stay hidden"
+            )
+        if names := self.stale_partitions:
+            yield (
+                f"in {plural(len(names), 'compacted partition')}, keys may be missing, have an older value or return "
+                f"after their deletion: {first_names(names)}"
+            )
+        if self._undescribed:
+            yield f"{plural(len(self._undescribed), 'topic')} had no topic manifest: {first_names(self._undescribed)}"
+
+
+def _name(keys: PartitionKeys) -> str:
+    return f"{keys.topic}-{keys.partition}"

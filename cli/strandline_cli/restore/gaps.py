@@ -1,0 +1,253 @@
+"""Finds the missing and damaged objects of a partition, and describes the partition without them (design 7.7).
+
+An asynchronously replicated bucket receives objects in any order, so a manifest may arrive before its segments. A *gap* is
+a range of offsets that the manifest lists and that no usable object has. Records keep their offsets:
+
+| range without its object | restored as |
+|---|---|
+| an older manifest has a usable object, from before a rewrite, a repair or a spill | that object |
+| a gap that later records follow | a filler (`filler.py`) |
+| a gap at the end | nothing; the partition ends earlier, as if the records had not been uploaded |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_cli.restore.filler import ObjectEnd, build_filler, has_marker, lost_markers, read_object_end
+from strandline_tiered.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.epochs import epoch_at
+from strandline_tiered.inspection import newest_manifest, read_manifest, read_page
+from strandline_tiered.keys import ManifestName, Name
+from strandline_tiered.manifest import Entry, PageRef, Part, PartT
+from strandline_tiered.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.restore_plan import FoundPartition, Gap
+from strandline_tiered.verify import check_deeply, check_segment
+
+MAX_OLDER_MANIFESTS = 100
+"""A replica of a bucket may keep every manifest that was ever written, so only the newest ones are searched."""
+_ATTEMPTS = 5
+
+
+async def without_unusable_objects(
+    store: ObjectStore, partition: FoundPartition, *, is_at_point: bool, deep: bool
+) -> FoundPartition:
+    """Return the partition with only its usable objects, and with its `gaps`. Only reads. Raises Rejected, Unavailable.
+
+    Without `deep`, an object is usable if it has the right size. An unreadable manifest stays the partition's `problem`.
+    """
+    keys = partition.keys
+    for _ in range(_ATTEMPTS):
+        try:
+            if not is_at_point:
+                partition = await _with_newest_manifest(store, partition)
+            if partition.manifest is None:
+                return partition
+            listed = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
+            search = _Search(store, partition, {name: size for name, size in listed if name}, deep=deep)
+            result = await search.run(may_use_older=not is_at_point)
+            # A running source deletes the objects that a newer manifest has dropped.
+            if (
+                not result.gaps
+                or is_at_point
+                or await newest_manifest(store, keys) == partition.manifest.name
+            ):
+                return result
+            problem = "the source keeps replacing the manifest"
+        except (FormatError, NoSuchObject) as error:
+            problem, deep = str(error), deep or isinstance(error, FormatError)
+    return replace(partition, problem=partition.problem or f"{keys.prefix}: {problem}")
+
+
+async def _with_newest_manifest(store: ObjectStore, partition: FoundPartition) -> FoundPartition:
+    """Return the partition with its newest manifest, whose pages may be unread. Raises FormatError, ObjectStoreError."""
+    name = await newest_manifest(store, partition.keys)
+    if name is None or (partition.manifest is not None and partition.manifest.name == name):
+        return partition
+    manifest = await read_manifest(store, partition.keys, name)
+    return FoundPartition(partition.keys, max(partition.highest_epoch, name.leader_epoch), manifest)
+
+
+class _Search:
+    """Compares one manifest with `sizes`, a later listing. Its methods raise FormatError and ObjectStoreError."""
+
+    def __init__(
+        self, store: ObjectStore, partition: FoundPartition, sizes: Mapping[Name, int], *, deep: bool
+    ) -> None:
+        assert partition.manifest is not None
+        self._store = store
+        self._partition = partition
+        self._keys = partition.keys
+        self._manifest = partition.manifest
+        self._sizes = sizes
+        self._deep = deep
+        self._pages = dict(partition.pages)
+        self._examined: set[Name] = set(partition.unreadable)
+        # The usable entries above the log start, in order.
+        self._entries: list[Entry] = []
+        self._has_older_copy = False
+
+    async def run(self, *, may_use_older: bool) -> FoundPartition:
+        """Return the partition as it can be restored."""
+        manifest = self._manifest
+        for part in manifest.parts:
+            for entry in await self._entries_of(part):
+                if entry.end_offset > manifest.log_start and await self._take(entry):
+                    self._entries.append(entry)
+        if may_use_older:
+            older = [name for name in self._sizes if isinstance(name, ManifestName) and name < manifest.name]
+            for name in sorted(older, reverse=True)[:MAX_OLDER_MANIFESTS]:
+                if gaps := self._gaps():
+                    await self._take_from_older(name, gaps)
+        return await self._result()
+
+    def _gaps(self) -> list[range]:
+        manifest = self._manifest
+        first = max(
+            manifest.log_start, manifest.parts[0].start_offset if manifest.parts else manifest.end_offset
+        )
+        starts = [first, *(entry.end_offset for entry in self._entries)]
+        ends = [*(entry.start_offset for entry in self._entries), manifest.end_offset]
+        return [gap for gap in map(range, starts, ends) if gap]
+
+    async def _entries_of(self, part: Part) -> Sequence[Entry]:
+        """Return the entry itself or the entries of a page. An unusable page has none."""
+        if isinstance(part, Entry):
+            return (part,)
+        if part.name not in self._pages:
+            try:
+                self._pages[part.name] = await read_page(self._store, self._keys, part)
+            except UnsupportedVersion:
+                raise
+            except (FormatError, NoSuchObject):
+                self._pages[part.name] = ()
+        return self._pages[part.name]
+
+    async def _take(self, entry: Entry) -> bool:
+        """Return whether an object is usable and not taken yet. Retention relies on one entry for each object."""
+        if entry.name in self._examined:
+            return False
+        self._examined.add(entry.name)
+        stored = self._partition.stored_entry(entry)
+        if not stored.origin and self._sizes.get(stored.name) != stored.object_bytes:
+            return False
+        try:
+            if self._deep:
+                await check_deeply(self._store, self._keys, stored, BatchCheck)
+            elif stored.origin:
+                await check_segment(self._store, self._keys, stored)
+        except UnsupportedVersion:
+            raise
+        except (FormatError, NoSuchObject):
+            return False
+        return True
+
+    async def _take_from_older(self, name: ManifestName, gaps: Sequence[range]) -> None:
+        """Add the usable entries of an older manifest, as far as they lie in a gap."""
+        try:
+            older = await read_manifest(self._store, self._keys, name)
+        except (FormatError, NoSuchObject):
+            return
+        for gap in gaps:
+            for part in _overlapping(older.parts, gap):
+                for entry in _overlapping(await self._entries_of(part), gap):
+                    clipped = replace(entry.clipped(gap.start), end_offset=min(entry.end_offset, gap.stop))
+                    last_offset = entry.end_offset - 1
+                    has_diverged = epoch_at(older.epochs, last_offset) != epoch_at(
+                        self._manifest.epochs, last_offset
+                    )
+                    if has_diverged or not await self._take(clipped):
+                        continue
+                    if older.compacted and await self._lacks_abort_marker(clipped):
+                        continue
+                    self._entries.append(clipped)
+                    self._has_older_copy |= older.compacted
+        self._entries.sort(key=lambda entry: entry.start_offset)
+
+    async def _lacks_abort_marker(self, older: Entry) -> bool:
+        """Return whether an older object has aborted records whose marker the cleaner has removed from a newer one."""
+        if not older.has_aborted_transactions:
+            return False
+        end_offset = self._manifest.end_offset
+        for marker_offset in await self._abort_offsets(older):
+            nearest = min(marker_offset, end_offset - 1)
+            for newer in _overlapping(self._entries, range(nearest, nearest + 1)):
+                if newer.start_offset < older.end_offset or marker_offset in await self._abort_offsets(newer):
+                    continue
+                if not await has_marker(self._store, self._partition, newer, marker_offset):
+                    return True
+        return False
+
+    async def _object_end(self, entry: Entry) -> ObjectEnd:
+        return await read_object_end(self._store, self._partition, entry)
+
+    async def _abort_offsets(self, entry: Entry) -> list[int]:
+        return [aborted.last_offset for aborted in (await self._object_end(entry)).aborted]
+
+    async def _end_of_run(self, run: Sequence[Entry], before_run: ObjectEnd) -> ObjectEnd:
+        """Return the transactions that are open after adjacent entries."""
+        state = before_run
+        for entry in run:
+            if entry is run[-1] or (self._manifest.compacted and entry.has_aborted_transactions):
+                state = (await self._object_end(entry)).with_aborts_of(state)
+        return state
+
+    async def _result(self) -> FoundPartition:
+        store, partition, manifest = self._store, self._partition, self._manifest
+        runs = _runs(self._entries)
+        ending_at = {run[-1].end_offset: run for run in runs}
+        starting_at = {run[0].start_offset: run for run in runs}
+        entries, end_offset = list(self._entries), manifest.end_offset
+        gaps, fillers, before = [], {}, ObjectEnd()
+        for offsets in self._gaps():
+            previous, following = ending_at.get(offsets.start, []), starting_at.get(offsets.stop, [])
+            before = await self._end_of_run(previous, before)
+            if before.end_offset > offsets.start:
+                # A repair had replaced this object's last records, so it is damaged. Its transactions describe another end.
+                self._entries.remove(previous[-1])
+                return await self._result()
+            gaps.append(Gap(offsets.start, offsets.stop, len(before.committed_later)))
+            # The partition can end here only if its last object lists every abort that the new leader must write.
+            if not following and (not previous or before == await self._object_end(previous[-1])):
+                end_offset = offsets.start
+                continue
+            markers = await lost_markers(store, partition, offsets, before, following)
+            filler, content = build_filler(manifest, offsets, markers, before)
+            entries.append(filler)
+            fillers[filler.name] = content
+        parts = self._with_intact_pages(entries)
+        epochs = tuple(start for start in manifest.epochs if start.start_offset < end_offset)
+        return replace(
+            partition,
+            manifest=replace(manifest, parts=parts, end_offset=end_offset, epochs=epochs),
+            pages=self._pages,
+            problem="",
+            gaps=tuple(gaps),
+            fillers=fillers,
+            has_older_copy=self._has_older_copy,
+        )
+
+    def _with_intact_pages(self, entries: Sequence[Entry]) -> tuple[Part, ...]:
+        """Return the entries in order, with the manifest's pages in place of the entries that they still describe."""
+        parts: set[Part] = set(entries)
+        for page in self._manifest.parts:
+            if isinstance(page, PageRef) and (paged := self._pages[page.name]) and parts.issuperset(paged):
+                parts.difference_update(paged)
+                parts.add(page)
+        return tuple(sorted(parts, key=lambda part: part.start_offset))
+
+
+def _overlapping(parts: Sequence[PartT], offsets: range) -> list[PartT]:
+    return [part for part in parts if part.start_offset < offsets.stop and part.end_offset > offsets.start]
+
+
+def _runs(entries: Sequence[Entry]) -> list[list[Entry]]:
+    """Divide ordered entries at the gaps between them."""
+    runs: list[list[Entry]] = []
+    for entry in entries:
+        if not runs or runs[-1][-1].end_offset != entry.start_offset:
+            runs.append([])
+        runs[-1].append(entry)
+    return runs

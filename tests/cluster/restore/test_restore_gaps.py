@@ -1,0 +1,168 @@
+"""Restores from a bucket with missing or damaged objects, or with manifests from a clock that was ahead."""
+
+import asyncio
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+from tests.harness.in_process import run
+from tests.harness.points.cluster import source
+from tests.harness.points.lagging_bucket import check_restores
+from tests.harness.txn.cluster import leader_of
+
+from strandline_tiered.manifest import Spilled, apply
+from strandline_tiered.manifest_format import encode_manifest, make_page
+from strandline_tiered.restore import read_cluster
+
+DAY_MS = 86_400_000
+
+
+async def upload(cluster):
+    """Seal the active segment of the topic `t`."""
+    leader = await leader_of(cluster.three, "t")
+    leader.replicas.find("t", 0).log.roll(leader.clock.now_ms())
+    await asyncio.sleep(3)
+
+
+async def one_object_each(cluster, *values):
+    await cluster.create("t")
+    for value in values:
+        await cluster.write("t", value)
+        await upload(cluster)
+
+
+async def stored(cluster, bucket):
+    """Return the keys and the newest manifest of the topic `t`."""
+    (topic,) = (topic for topic in await read_cluster(bucket, cluster.cluster_id) if topic.keys.topic == "t")
+    return topic.partitions[0].keys, topic.partitions[0].manifest
+
+
+def without(cluster, *numbers):
+    """Return the bucket without some of its segments."""
+    bucket, segments = cluster.lose(), sorted(cluster.keys(".seg"))
+    for number in numbers:
+        del bucket.objects[segments[number]]
+    return bucket
+
+
+def gaps(restored):
+    ranges = restored.status.get("missingRanges", ())
+    return [(gap["startOffset"], gap["endOffset"], gap["openTransactions"]) for gap in ranges]
+
+
+@pytest.mark.parametrize("target", ["Newest", "Point"])
+def test_records_are_left_out_only_if_gaps_are_allowed(tmp_path, target):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await one_object_each(cluster, b"0", b"1", b"2", b"3", b"4")
+            await cluster.commit_offset("t", 5)
+            await asyncio.sleep(61)  # the snapshot of the offsets
+            await cluster.take_point()
+            status = (await cluster.restore(without(cluster, 0, 2, 4), target)).status
+            assert status["reason"] == "Damaged"
+            assert "spec.bootstrap.allowGaps" in status["message"]
+            restored = await cluster.restore(without(cluster, 0, 2, 4), target, allow_gaps=True)
+            assert [(seen.offset, seen.value) for seen in restored.records["t", 0]] == [(1, b"1"), (3, b"3")]
+            assert gaps(restored) == [(0, 1, 0), (2, 3, 0), (4, 5, 0)]
+            assert (restored.status["knownGap"], restored.offsets) == (3, {("t", 0): 4})
+            cause = "except in 1 partition that lost objects" if target == "Point" else "objects were missing"
+            assert cause in restored.status["message"]
+
+    run(test())
+
+
+def test_a_damaged_object_or_a_missing_page_is_a_gap(tmp_path):
+    async def test():
+        async with source(tmp_path, interval_s=0) as cluster:
+            await one_object_each(cluster, *(b"%d" % number for number in range(7)))
+            bucket = cluster.lose()
+            keys, manifest = await stored(cluster, bucket)
+            entries = manifest.entries
+            for first in (0, 2, 4):
+                page, data = make_page(
+                    entries[first : first + 2], manifest.name.leader_epoch, UUID(int=first)
+                )
+                manifest = apply(manifest, Spilled(page))
+                if first != 2:
+                    bucket.objects[page.key(keys)] = data
+            for key in cluster.keys(keys.key(manifest.name).rpartition("/")[0]):
+                del bucket.objects[key]
+            bucket.objects[keys.key(manifest.name)] = encode_manifest(manifest)
+            bucket.objects[entries[5].key(keys)] = bytes(entries[5].object_bytes)
+            restored = await cluster.restore(bucket, "Newest", allow_gaps=True)
+            assert restored.values("t") == [b"0", b"1", b"4", b"6"]
+            assert gaps(restored) == [(2, 4, 0), (5, 6, 0)]
+
+    run(test())
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_transaction_keeps_its_outcome_if_only_its_marker_is_missing(tmp_path, commits):
+    async def test():
+        async with source(tmp_path, log_cleaner_enable="false") as cluster:
+            await cluster.create("t", config={"cleanup.policy": "compact"})
+            bystander, producer = await cluster.producer("bystander"), await cluster.producer()
+            await bystander.send("t", b"long", key=b"a")
+            for value, commit in ((b"first", commits), (b"second", not commits)):
+                await producer.send("t", value, key=value)
+                await upload(cluster)
+                await producer.end(commit=commit)
+                await producer.completed()
+                await upload(cluster)
+            await bystander.end()
+            await bystander.completed()
+            await upload(cluster)
+            restored = await cluster.restore(without(cluster, 1), "Newest", allow_gaps=True)
+            assert gaps(restored) == [(2, 3, 1 + commits)]
+            assert restored.values("t") == [b"long", b"first" if commits else b"second"]
+
+    run(test())
+
+
+@pytest.mark.parametrize("missing", [2, 3])
+def test_a_transaction_that_was_open_at_the_point_stays_aborted_around_a_gap(tmp_path, missing):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await one_object_each(cluster, b"0")
+            producer = await cluster.producer()
+            for _ in range(3):
+                await producer.send("t", b"open")
+                await upload(cluster)
+            point = asyncio.create_task(cluster.take_point())
+            await asyncio.sleep(3)
+            await producer.end()
+            await point
+            restored = await cluster.restore(without(cluster, missing), allow_gaps=True)
+            assert (restored.values("t"), gaps(restored)) == ([b"0"], [(missing, missing + 1, 0)])
+
+    run(test())
+
+
+def test_a_lagging_replica_of_the_bucket_returns_what_has_arrived(tmp_path):
+    totals = check_restores(tmp_path, 3)
+    assert totals["gaps named"]
+    assert totals["records returned"]
+
+
+@pytest.mark.parametrize(
+    ("is_named_ahead", "has_later", "phase"),
+    [(True, False, "Completed"), (True, True, "Completed"), (False, True, "Stalled")],
+    ids=["jump before the point", "clock that stays ahead", "source that ran on"],
+)
+def test_only_time_that_passed_after_a_point_expires_it(tmp_path, is_named_ahead, has_later, phase):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await one_object_each(cluster, b"0")
+            await cluster.take_point()
+            shifted = [await stored(cluster, cluster.memory)] if is_named_ahead else []
+            if has_later:
+                await cluster.write("t", b"1")
+                await upload(cluster)
+                shifted.append(await stored(cluster, cluster.memory))
+            bucket = cluster.lose()
+            for keys, manifest in shifted:
+                ahead = replace(manifest, written_at_ms=manifest.written_at_ms + DAY_MS)
+                bucket.objects[keys.key(manifest.name)] = encode_manifest(ahead)
+            assert (await cluster.restore(bucket)).status["phase"] == phase
+
+    run(test())
