@@ -350,6 +350,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    BUCKET_IS_NEWER = (
+        "BucketIsNewer",
+        "Stop the other cluster and accept the takeover, or restore the bucket into a new Cluster.",
+        Effect.NEEDS_ACTION,
+        Listing.STATUS_PROBLEMS,
+    )
     SUPERSEDED = (
         "Superseded",
         "Send all clients to one of the two clusters, and delete the other.",

@@ -28,6 +28,7 @@ from strandline_tiered.keys import (
     parse_key,
     parse_point_key,
     parse_record_key,
+    parse_stamp_key,
 )
 from strandline_tiered.object_store import (
     Content,
@@ -185,7 +186,7 @@ class Bucket:
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
-        elif parse_record_key(key) is None and parse_point_key(key) is None:
+        elif not (parse_record_key(key) or parse_point_key(key) or parse_stamp_key(key)):
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:

@@ -6,6 +6,7 @@ between typed names and keys. Keys are relative to the object store, which adds 
     <cluster id>/cluster/<epoch>-<sequence>.cluster
     <cluster id>/points/<epoch>-<sequence>.point
     <cluster id>/points/<epoch>-<sequence>/<broker id>.part
+    <cluster id>/stamps/<number>-<token>
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
     <cluster id>/topics/<topic>-<topic id>/<partition>/manifests/<epoch>-<sequence>.manifest
@@ -49,6 +50,7 @@ _OFFSETS_PATTERN = re.compile(rf"offsets/{_VERSIONED}\.offsets")
 _TOPIC_MANIFEST_PATTERN = re.compile(rf"topic/{_VERSIONED}\.topic")
 _RECORD_PATTERN = re.compile(rf"(?P<cluster>{_UUID})/cluster/{_VERSIONED}\.cluster")
 _POINT_PATTERN = re.compile(rf"{_UUID}/points/{_VERSIONED}(?:\.point|/(?:{_PARTITION})\.part)")
+_STAMP_PATTERN = re.compile(rf"{_UUID}/stamps/(?P<number>[0-9]{{1,19}})-(?P<token>[0-9a-f]+)")
 _PREFIX_PATTERN = re.compile(
     rf"(?P<cluster>{_UUID})/topics/(?P<topic>{_TOPIC})-(?P<id>{_UUID})/(?:(?P<partition>{_PARTITION})/)?"
 )
@@ -263,6 +265,22 @@ def parse_point_key(key: str) -> PointName | None:
     match = _POINT_PATTERN.fullmatch(key)
     pair = _versioned(match) if match is not None else None
     return PointName(*pair) if pair is not None else None
+
+
+def stamps_prefix(cluster_id: UUID) -> str:
+    """Return the prefix of a cluster's stamps."""
+    return f"{cluster_id}/stamps/"
+
+
+def stamp_key(cluster_id: UUID, number: int, token: str) -> str:
+    """Return the key of a stamp, which is an empty object (design 11.7)."""
+    return f"{stamps_prefix(cluster_id)}{number:010}-{token}"
+
+
+def parse_stamp_key(key: str) -> tuple[int, str] | None:
+    """Return the number and the token of a stamp, or None for any other key."""
+    match = _STAMP_PATTERN.fullmatch(key)
+    return (int(match["number"]), match["token"]) if match is not None else None
 
 
 def parse_key(key: str) -> ParsedKey | None:

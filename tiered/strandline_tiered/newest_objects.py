@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from strandline_tiered.cluster_record import ClusterRecord, decode_record
@@ -53,6 +53,9 @@ MAX_DELETE = 1000
 _MAX_ATTEMPTS = 5
 NameT = TypeVar("NameT", OffsetsName, PointName, RecordName, TopicManifestName)
 
+Outranked: TypeAlias = Callable[[int], None] | None
+"""Called with the epoch of an object that sorts after the stored one, which a restore therefore ignores."""
+
 KEYS_LISTED_PER_TOPIC = 1000
 """Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""
 _AFTER_SLASH = chr(ord("/") + 1)
@@ -62,6 +65,12 @@ def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
     """Return the names that may be deleted once `stored` is written: older ones beyond `RETAINED_VERSIONS`."""
     smaller = sorted({name for name in names if name < stored})
     return smaller[: max(len(smaller) - (RETAINED_VERSIONS - 1), 0)]
+
+
+def _report_higher(names: Iterable[NameT | None], stored: NameT, outranked: Outranked) -> None:
+    highest = max((name for name in names if name is not None and name != FINAL), default=stored)
+    if highest > stored and outranked is not None:
+        outranked(highest[0])
 
 
 async def load_newest(
@@ -140,6 +149,7 @@ async def collect_offsets(
     keys: PartitionKeys,
     stored: OffsetsName,
     epoch_end: Callable[[int], int] | None = None,
+    outranked: Outranked = None,
 ) -> list[OffsetsName]:
     """Delete the snapshots that `stored` supersedes, except those that have commits which the log has lost.
 
@@ -148,6 +158,7 @@ async def collect_offsets(
     """
     parsed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
     names = sorted(name for name in parsed if isinstance(name, OffsetsName))
+    _report_higher(names, stored, outranked)
     kept = []
     if epoch_end is not None:
         last = {name.leader_epoch: name for name in names if name.leader_epoch < stored.leader_epoch}
@@ -196,9 +207,12 @@ async def write_topic_manifest(store: ObjectStore, topic: TopicKeys, manifest: T
     await put_verified(store, topic.key(manifest.name), (encode_topic_manifest(manifest),))
 
 
-async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: TopicManifestName) -> int:
+async def collect_topic_manifests(
+    store: ObjectStore, topic: TopicKeys, stored: TopicManifestName, outranked: Outranked = None
+) -> int:
     """Delete the topic manifests that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
     names = [_name_of(topic, info.key) async for info in store.list(f"{topic.prefix}{TOPIC_MANIFESTS}")]
+    _report_higher(names, stored, outranked)
     obsolete = superseded([name for name in names if name is not None], stored)
     await delete_all(store, [topic.key(name) for name in obsolete])
     return len(obsolete)
@@ -223,9 +237,12 @@ async def load_newest_record(store: ObjectStore, cluster_id: UUID) -> ClusterRec
     return record
 
 
-async def collect_records(store: ObjectStore, cluster_id: UUID, stored: RecordName) -> None:
+async def collect_records(
+    store: ObjectStore, cluster_id: UUID, stored: RecordName, outranked: Outranked = None
+) -> None:
     """Delete all records below `stored`, since they may hold revoked credentials. Raises Rejected, Unavailable."""
     names = [_record_name(info.key) async for info in store.list(records_prefix(cluster_id))]
+    _report_higher(names, stored, outranked)
     await delete_all(store, [name.key(cluster_id) for name in names if name is not None and name < stored])
 
 

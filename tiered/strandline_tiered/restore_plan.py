@@ -246,7 +246,7 @@ def plan_topics(
     """Plan the restore of the found topics, except internal ones.
 
     `target` is the id of the new cluster. `tiers` returns whether a topic configuration enables tiering. A single problem,
-    such as a damaged topic or two selected topics with one name, results in a plan without any topics.
+    such as a damaged topic or two explicitly selected topics with one name, results in a plan without any topics.
     """
     problems = [f"there is no topic {name} in the bucket" for name in choice.unknown(found)]
     skipped: list[tuple[str, str]] = []
@@ -254,6 +254,7 @@ def plan_topics(
     wanted: list[FoundTopic] = []
     deleted: list[TopicPlan] = []
     live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.includes(topic)}
+    successors = _successors(found, choice)
     for topic in found:
         if topic.keys.topic in INTERNAL_TOPICS:
             continue
@@ -264,6 +265,11 @@ def plan_topics(
                 deleted.append(_plan_topic(topic, target, tiers, []))
         elif not choice.includes(topic):
             skipped.append((topic.label, "it was not selected"))
+        elif topic.label in successors:
+            skipped.append((topic.label, f"{successors[topic.label]} has the same name"))
+            notes.append(
+                f"{topic.keys.topic}: another topic has this name; select {topic.label} to restore that one"
+            )
         else:
             wanted.append(topic)
             problems += topic.damage
@@ -276,6 +282,25 @@ def plan_topics(
         return TopicsPlan((), tuple(skipped), (), tuple(problems))
     topics = [_plan_topic(_undeleted(topic, notes), target, tiers, notes) for topic in wanted]
     return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes), deleted=tuple(deleted))
+
+
+def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
+    """Map the label of each topic that has lost its name without being deleted to the label of the name's owner.
+
+    A cluster that was rolled back forgets its newer topics, and may create them again. It no longer writes the
+    manifests of the forgotten ones. A topic that is selected by its label takes precedence.
+    """
+    ranked: dict[str, list[tuple[float, str]]] = {}
+    labels = choice.topics | choice.kept
+    for topic in found:
+        if topic.manifest is not None and not topic.is_deleted and choice.includes(topic):
+            rank = float("inf") if topic.label in labels else topic.manifest.written_at_ms
+            ranked.setdefault(topic.keys.topic, []).append((rank, topic.label))
+    successors: dict[str, str] = {}
+    for namesakes in ranked.values():
+        best_rank, owner = max(namesakes)
+        successors |= {label: owner for rank, label in namesakes if rank < best_rank}
+    return successors
 
 
 def _undeleted(topic: FoundTopic, notes: list[str]) -> FoundTopic:

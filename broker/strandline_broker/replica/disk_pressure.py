@@ -53,6 +53,7 @@ class DiskPressure:
     """Derives the producers' rate limit from disk usage. Thresholds are percentages, and `NEVER` disables one."""
 
     __slots__ = (
+        "_other_reason",
         "_paid_at",
         "_rate",
         "_reject_ratio",
@@ -71,9 +72,10 @@ class DiskPressure:
         self._rate = 0.0
         # The monotonic time at which all bytes written so far would have been written at the allowed rate.
         self._paid_at = 0.0
+        self._other_reason = ""
         self.level = Pressure.FREE
         self.is_rejecting = False
-        """Whether the level is REFUSED. This is a separate field because it is read for every batch."""
+        """Whether the level is REFUSED or `reject_because` applies. This is a field because it is read for every batch."""
         self.free_bytes = -1
         self.total_bytes = -1
         """The last measurement; -1 before the first."""
@@ -121,10 +123,15 @@ class DiskPressure:
         self.free_bytes, self.total_bytes = free_bytes, total_bytes
         former = self.level
         self.level = self._next_level(self.used_ratio)
-        self.is_rejecting = self.level is Pressure.REFUSED
+        self.is_rejecting = self.level is Pressure.REFUSED or bool(self._other_reason)
         room = free_bytes - max(1 - self._reject_ratio, 0.0) * total_bytes
         self._rate = max(room / HORIZON_S, float(MIN_RATE))
         return self.level is not former
+
+    def reject_because(self, reason: str) -> None:
+        """Reject producers at any disk usage, with this message. An empty reason ends that."""
+        self._other_reason = reason
+        self.is_rejecting = self.level is Pressure.REFUSED or bool(reason)
 
     def _next_level(self, used: float) -> Pressure:
         current = self.level
@@ -152,6 +159,8 @@ class DiskPressure:
 
     def reject_batch(self) -> KafkaError:
         """Count a rejected batch and return the error for its producer."""
+        if self._other_reason:
+            return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self._other_reason)
         self.refused += 1
         return KafkaError(
             ErrorCode.KAFKA_STORAGE_ERROR,

@@ -92,6 +92,7 @@ from strandline_broker.tiering.bucket import BucketKeeper, Tiering
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
 from strandline_broker.tiering.points.service import RestorePoints
+from strandline_broker.tiering.stamps import BucketStamps
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import BrokerPhase, ReplicaRef
@@ -200,6 +201,7 @@ class Broker:
         self._peers = peers
         self._bucket = bucket
         self.tiering: Tiering | None = None
+        self._bucket_stamps: BucketStamps | None = None
         self.keeper: BucketKeeper | None = None
         self.bucket_watch: BucketWatch | None = None
         self.points: RestorePoints | None = None
@@ -503,7 +505,21 @@ class Broker:
         )
         self.server = Server(self._network, self._dispatcher, config.net_limits(), audit=self.audit)
         if self.tiering is not None:
+            self._guard_bucket(self.tiering)
             self._create_points(self.tiering)
+
+    def _guard_bucket(self, tiering: Tiering) -> None:
+        self._bucket_stamps = BucketStamps(
+            tiering,
+            view=self.view,
+            store=self.store,
+            view_applied=lambda: self._view_follower.wait_applied(),  # noqa: PLW0108 - the follower is created later
+            reject_producers=self.disk_watch.pressure.reject_because,
+            clock=self.clock,
+            rng=self.rng,
+        )
+        tiering.store.guard_with(self._bucket_stamps)
+        self.guard.startup_check = self._bucket_stamps.check_at_start
 
     def _create_points(self, tiering: Tiering) -> None:
         self.points = RestorePoints(
@@ -560,7 +576,8 @@ class Broker:
         self.tasks.keep(self._retire)
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
-        if self.tiering is not None and self.points is not None:
+        if self.tiering is not None and self.points is not None and self._bucket_stamps is not None:
+            self.tasks.keep(self._bucket_stamps.run)
             self.tasks.keep(self.tiering.run)
             self.tasks.keep(self._record_bucket)
             self.keeper = BucketKeeper(
@@ -720,6 +737,10 @@ class Broker:
 
     def _retention_delay_ms(self, log: Log) -> int:
         """Return the delay of retention after a suspension. Local copies of tiered records need none."""
+        if self._bucket_stamps is not None and self._bucket_stamps.rejects_writes:
+            return (
+                self.clock.now_ms()
+            )  # the records of an old backup must not expire before they are copied out
         if log.tier is not None:
             return 0
         return suspension_of(self.view.state).retention_delay_ms(self.clock.now_ms(), log.config.retention_ms)

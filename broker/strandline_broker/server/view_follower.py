@@ -53,6 +53,7 @@ class ViewFollower:
         self._replicas = replicas
         self._storage = storage
         self._changed = asyncio.Event()
+        self._applied = asyncio.Event()
         view.on_change(self._on_change)
         replicas.request_reconcile = self.request_round
 
@@ -60,14 +61,21 @@ class ViewFollower:
         """Trigger a round even if the view is unchanged. Call this when the disk becomes writable again."""
         self._changed.set()
 
+    async def wait_applied(self) -> None:
+        """Return once a round has saved and applied the view as it is now. If that round fails, this never returns."""
+        self._changed.set()
+        await self._applied.wait()
+
     async def run(self) -> None:
         """Follow the view until cancelled."""
         while True:
             await self._changed.wait()
             self._changed.clear()
             self._dynamic_config.apply(self._view.state)
+            applied, self._applied = self._applied, asyncio.Event()
             try:
                 await self._replicas.reconcile()
+                applied.set()
             except OSError as error:
                 # The state was not applied. A later round retries it.
                 logger.error("cannot save the cluster state: %s", error)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import zlib
 from collections import Counter
 from dataclasses import replace
 from functools import partial
@@ -27,6 +28,7 @@ from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
 from strandline_broker.tiering.divergence import last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
+from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
@@ -132,6 +134,11 @@ class Archiver:
     """Executes the tiering protocol's effects for one partition and epoch.
 
     `state` is public for reporting. `BucketScrub` and `BucketRepair` use the members of `ArchiverInterface`.
+
+    - `wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
+    - `distrusts_epochs` means that this broker found another writer's objects in its previous epoch.
+    - `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
+    - `may_lose_records` returns whether the topic has `unclean.leader.election.enable`.
     """
 
     def __init__(
@@ -149,16 +156,11 @@ class Archiver:
         max_uploads: int,
         wants_epoch: bool = False,
         distrusts_epochs: bool = False,
+        ownership: Ownership = UNDISPUTED,
         protects_compacted: Callable[[], bool] = lambda: True,
         problems: Problems | None = None,
         may_lose_records: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
-
-        `distrusts_epochs` means that this broker found another writer's objects in its previous epoch.
-        `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
-        `may_lose_records` returns whether the topic has `unclean.leader.election.enable`.
-        """
         assert partition.tier is not None, "only tiered partitions are archived"
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
@@ -176,6 +178,10 @@ class Archiver:
         self._max_uploads = max_uploads
         self._wants_epoch = wants_epoch
         self._distrusts_epochs = distrusts_epochs
+        self._ownership = ownership
+        self._serves_offloaded = False
+        # The `abandoned_below` with which the replacement of a diverging manifest was last tried.
+        self._replaced_below: int | None = None
         self._protects_compacted = protects_compacted
         self._failing_since = 0.0
         self._is_reported = False
@@ -203,10 +209,7 @@ class Archiver:
         self.repair = BucketRepair(self)
         self._scrub = BucketScrub(self, self.repair)
         self.has_died = False
-        """Whether an unexpected error lost an event that the protocol is waiting for.
-
-        The archiver must then be replaced.
-        """
+        """Whether an unexpected error lost an event that the protocol awaits. The archiver must then be replaced."""
 
     @property
     def _id(self) -> PartitionId:
@@ -282,10 +285,20 @@ class Archiver:
         base = log.active.base_offset
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
         stable = min(self.partition.last_stable_offset, base)
-        summary = (base, stable, self.copies, log.config.compact, self.partition.recovery is Recovery.LOG)
+        may_delete = bool(self.state.condemned) and self._ownership.may_delete_records
+        summary = (
+            base,
+            stable,
+            self.copies,
+            log.config.compact,
+            self.partition.recovery is Recovery.LOG,
+            may_delete,
+        )
         if summary != self._log_summary and not log.failed:
             self._log_summary = summary
             self.handle(LogChanged())
+        if self.remote is None:
+            self._poll_without_manifest()
         self._scrub.poll()
         self.repair.poll()
 
@@ -382,8 +395,6 @@ class Archiver:
         )
         if began and self.state.rebuild_from is not None:
             self.spawn(self._rebuild_manifest(self.state.rebuild_from))
-        if began and self.state.mismatch is not None:
-            self.spawn(self._serve_offloaded())
         if began and self.state.phase is ArchiverPhase.STUCK and self.state.recovering:
             self._set_recovery_problem(self.state.problem, since=float("-inf"))
         if began and self.tier.wanted_log_start:
@@ -467,7 +478,7 @@ class Archiver:
         former = self.tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
             epochs = [name.leader_epoch for name in event.names if isinstance(name, ClaimName | ManifestName)]
-            self.tier.renewal = Renewal(max(epochs), recovering=False)
+            self.spawn(self._outrank(max(epochs)))
             logger.warning("%r: the bucket was written in epoch %d", self.partition, max(epochs))
         elif self.state.mismatch is Mismatch.BEHIND and self._may_write:
             self.tier.renewal = Renewal(self.leader_epoch, recovering=True)
@@ -524,7 +535,7 @@ class Archiver:
             self.clock.now_ms(),
             max_uploads,
             may_mark_compacted=self._protects_compacted(),
-            deletable=self.pins.deletable,
+            deletable=self.pins.deletable if self._ownership.may_delete_records else frozenset(),
         )
 
     # -- effects -------------------------------------------------------------------------------------------------------
@@ -585,6 +596,8 @@ class Archiver:
                 event, failure = Failed(effect), error
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
             event = await self._scrub.examine(manifest, event)
+            own = (name for name in event.names if not self._precedes_takeover(name.leader_epoch))
+            event = replace(event, names=tuple(own))
         if isinstance(event, Stored):
             self.repair.note_stored(event.effect)
         if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
@@ -746,16 +759,71 @@ class Archiver:
 
     # -- manifests of another copy of the cluster (design 11.7) --------------------------------------------------------
 
+    @property
+    def divergence(self) -> str:
+        """The incident by which an administrator can have a diverging manifest replaced, or an empty string."""
+        name = self.state.loading
+        if (
+            self.state.mismatch is not Mismatch.DIVERGED
+            or name is None
+            or self._precedes_takeover(name.leader_epoch)
+        ):
+            return ""
+        return f"log-{zlib.crc32(self.keys.key(name).encode()):08x}"
+
+    def _precedes_takeover(self, epoch: int) -> bool:
+        """Whether the other cluster of an accepted takeover may have written in this epoch. Scrubs keep its objects."""
+        return epoch < self._ownership.takeover_epoch <= self.leader_epoch
+
+    def _poll_without_manifest(self) -> None:
+        state = self.state
+        if not self._serves_offloaded and (state.mismatch is not None or self._ownership.is_shut):
+            self._serves_offloaded = True
+            self.spawn(self._serve_offloaded())
+        is_accepted = state.mismatch is Mismatch.DIVERGED and not self.divergence
+        if is_accepted and self._may_write and self._replaced_below != state.abandoned_below:
+            self._replaced_below = state.abandoned_below
+            self.spawn(self._replace_manifest())
+
+    async def _replace_manifest(self) -> None:
+        if (manifest := await self._load_offloaded()) is not None:
+            logger.warning(
+                "%r: the local log replaces %s from offset %d",
+                self.partition,
+                self.state.loading,
+                manifest.end_offset,
+            )
+            self.handle(ManifestRebuilt(manifest))
+
+    async def _outrank(self, epoch: int) -> None:
+        """Request a leader epoch above `epoch`, once it is certain that no other cluster owns the bucket."""
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        while True:
+            try:
+                await self._ownership.admit_write(recheck=True)
+                break
+            except ObjectStoreError:
+                await asyncio.sleep(backoff.next_s())
+        if not self.has_ended:
+            self.tier.renewal = Renewal(epoch, recovering=False)
+            self.partition.request_store_update()
+
     async def _records_differ(self, manifest: Manifest) -> bool:
         """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
         log = self.partition.log
-        if self.state.recovering or not (self._distrusts_epochs or log.end_offset < manifest.upload_from):
+        is_shorter = log.end_offset < manifest.upload_from
+        is_suspect = (
+            is_shorter or self._distrusts_epochs or self._precedes_takeover(manifest.name.leader_epoch)
+        )
+        if self.state.recovering or not is_suspect:
             return False
+        if is_shorter and self._may_write:
+            await self._ownership.admit_write(recheck=True)  # the further records may be a clone's
         try:
             return await last_common_batch_differs(log, self.reader.log_of(self.keys, manifest))
         except RemoteCorrupt:
             # A damaged object must not replace the local records. A log that is long enough repairs the object.
-            return log.end_offset < manifest.upload_from
+            return is_shorter
 
     async def _serve_offloaded(self) -> None:
         """Let consumers read the offloaded records although the protocol has adopted no manifest."""

@@ -30,9 +30,11 @@ from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.cluster_recorder import ClusterRecorder
 from strandline_broker.tiering.compacted import bytes_from, expired_below
+from strandline_broker.tiering.gate import BucketGate
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
+from strandline_cluster.model import ANNOTATION_ACCEPT
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.counting_store import CountingStore
@@ -83,6 +85,7 @@ MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
 CACHE_DIRECTORY = "tier-cache"
 """Subdirectory of the data directory. It is emptied at startup."""
+_LOADING_PHASES = (ArchiverPhase.CLAIMING, ArchiverPhase.LISTING, ArchiverPhase.LOADING)
 
 
 class TierProblem(NamedTuple):
@@ -191,7 +194,7 @@ class Tiering:
         except ValueError as error:
             raise IdentityError(f"tiered storage needs a UUID as cluster id, not {cluster_id!r}") from error
         self._config = config
-        self.store = store
+        self.store = BucketGate(store)
         self.problems = problems if problems is not None else Problems(clock.now_ms)
         self.counts = counts
         """Requests sent to the bucket so far."""
@@ -225,7 +228,7 @@ class Tiering:
         disk_cache = self._disk_cache(cache_directory)
         self.reader = BucketReader(store, config.tiering_cache_memory_bytes, disk_cache)
         self.uploader = SegmentUploader(
-            store,
+            self.store,
             executor=self._executor,
             clock=clock,
             new_id=self._new_id,
@@ -307,6 +310,15 @@ class Tiering:
         """Return a partition's archiver, or None if the partition is not tiered or this broker does not lead it."""
         return self._archivers.get(key)
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether some leader has yet to compare its log with the bucket."""
+        return any(archiver.state.phase in _LOADING_PHASES for archiver in self._archivers.values())
+
+    def divergences(self) -> list[str]:
+        """Return the incidents of the logs that diverge from their manifests and wait for an acceptance."""
+        return [archiver.divergence for archiver in self._archivers.values() if archiver.divergence]
+
     # -- roles ---------------------------------------------------------------------------------------------------------
 
     def roles_changed(
@@ -344,10 +356,12 @@ class Tiering:
         if key[0] not in self._purged_ids():
             self._last_written_epoch[key] = max(epoch, self._last_written_epoch.get(key, -1))
         keys = PartitionKeys(self.cluster_id, partition.topic, key[0], key[1])
+        # A resumed leader only repeats its claim, and must be able to serve while the cluster store is unavailable.
+        store = self.store if is_new or self.store.ownership.is_shut else self.store.unchecked
         archiver = self._archivers[key] = Archiver(
             partition,
             keys,
-            bucket=BucketEffects(self.store, keys, epoch, self._new_id),
+            bucket=BucketEffects(store, keys, epoch, self._new_id),
             uploader=self.uploader,
             reader=self.reader,
             clock=self._clock,
@@ -358,6 +372,7 @@ class Tiering:
             # The controller replaces an earlier incarnation's epoch without a request.
             wants_epoch=is_own and not is_new,
             distrusts_epochs=distrusts_epochs,
+            ownership=self.store.ownership,
             protects_compacted=lambda: self._protects_compacted,
             problems=self.problems,
             may_lose_records=lambda: self._may_lose_records(key[0]),
@@ -390,7 +405,7 @@ class Tiering:
         while self.capabilities is None or not self.capabilities.usable:
             if self.capabilities is not None:
                 await asyncio.sleep(PROBE_INTERVAL_S)
-            former, self.capabilities = self.capabilities, await probe(self.store, rng=self._rng)
+            former, self.capabilities = self.capabilities, await probe(self.store.unchecked, rng=self._rng)
             if self.capabilities != former:
                 level = logging.INFO if self.capabilities.usable else logging.ERROR
                 logger.log(
@@ -479,6 +494,7 @@ class Tiering:
             archiver.state.phase is not ArchiverPhase.READY
             or manifest is None
             or not archiver.state.may_write
+            or not self.store.ownership.may_delete_records
         ):
             return
         config, tier = partition.log.config, partition.tier
@@ -538,6 +554,11 @@ class Tiering:
             start = max(log.start_offset, partition.log_start_offset)
             if archiver.tier.remote is not None:
                 start = partition.log_start_offset  # the offloaded records are readable
+            if archiver.divergence:
+                problem += (
+                    f". To upload all diverging logs in place of the bucket's records, annotate the Cluster with "
+                    f"{ANNOTATION_ACCEPT}={archiver.divergence}"
+                )
             stuck = TierProblem(partition.index, "Stuck", partition.log_start_offset, start, problem)
             return TierStats(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
         age_ms = self._age_ms(log, _first_unprotected(archiver))
@@ -590,6 +611,7 @@ class BucketKeeper:
             clock=clock,
             rng=rng,
             problems=tiering.problems,
+            ownership=tiering.store.ownership,
         )
         self.topics = TopicRecorder(
             tiering.store,
@@ -600,6 +622,7 @@ class BucketKeeper:
             clock=clock,
             rng=rng,
             problems=tiering.problems,
+            ownership=tiering.store.ownership,
         )
         self.record = ClusterRecorder(
             config,
@@ -611,6 +634,7 @@ class BucketKeeper:
             clock=clock,
             rng=rng,
             problems=tiering.problems,
+            ownership=tiering.store.ownership,
         )
         self._scrub_interval_s = config.tiering_scrub_interval_ms / 1000
         self.sweeper = TopicSweeper(

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.problems import Kind, Problems, Tier
 from strandline_broker.tiering.flush_duties import DutyTable
+from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.flush import (
     FlushPhase,
@@ -103,8 +104,10 @@ class ClusterRecorder:
         clock: Clock,
         rng: random.Random,
         problems: Problems | None = None,
+        ownership: Ownership = UNDISPUTED,
     ) -> None:
         self._problems = problems if problems is not None else Problems(clock.now_ms)
+        self._ownership = ownership
         self._config = config
         self._bucket = bucket
         self._cluster_id = cluster_id
@@ -235,13 +238,19 @@ class ClusterRecorder:
         """Delete the older records. A failure is retried later, and does not affect the record that is stored."""
         assert self._name is not None
         try:
-            await collect_records(self._bucket, self._cluster_id, self._name)
+            await collect_records(self._bucket, self._cluster_id, self._name, self._note_outranked)
         except ObjectStoreError as error:
             self.failures += 1
             self._collect_at = self._clock.monotonic() + COLLECT_RETRY_S
             logger.warning("cannot delete older cluster records, retrying: %s", error)
         else:
             self._collect_at = None
+
+    def _note_outranked(self, epoch: int) -> None:
+        topic = self._view.topic_by_name(CONSUMER_OFFSETS)
+        if topic is not None and self._name is not None:
+            # A record's epoch is one above its writer's leader epoch.
+            self._ownership.note_outranked(topic.topic_id, 0, self._name.epoch - 1, epoch - 1)
 
     async def verify(self) -> None:
         """Have the record written again if it is missing or damaged. Raises ObjectStoreError."""

@@ -21,6 +21,7 @@ import heapq
 import itertools
 import logging
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
@@ -28,6 +29,7 @@ from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.log.epochs import LeaderEpochs
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_tiered.flush_digest import offsets_digest
@@ -111,9 +113,11 @@ class OffsetSnapshots:
         clock: Clock,
         rng: random.Random,
         problems: Problems | None = None,
+        ownership: Ownership = UNDISPUTED,
     ) -> None:
         """`slots` returns the active slots. Snapshots are written only in epochs assigned to this `incarnation`."""
         self._problems = problems if problems is not None else Problems(clock.now_ms)
+        self._ownership = ownership
         self._store = store
         self._cluster_id = cluster_id
         self._incarnation = incarnation
@@ -301,8 +305,11 @@ class OffsetSnapshots:
 
         # Share state is loaded from its snapshot after a loss, so that snapshot is not needed afterwards.
         is_share_state = slot.partition.topic == SHARE_GROUP_STATE
+        outranked = partial(self._ownership.note_outranked, keys.topic_id, keys.partition, name.leader_epoch)
         try:
-            kept = await collect_offsets(self._store, keys, name, None if is_share_state else epoch_end)
+            kept = await collect_offsets(
+                self._store, keys, name, None if is_share_state else epoch_end, outranked
+            )
         except ObjectStoreError as error:
             self.failures += 1
             logger.info("%r: cannot delete older offsets snapshots: %s", slot.partition, error)

@@ -25,9 +25,11 @@ import logging
 from collections import Counter
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
 from strandline_cluster.transitions import target_of
@@ -87,8 +89,10 @@ class TopicRecorder:
         clock: Clock,
         rng: random.Random,
         problems: Problems | None = None,
+        ownership: Ownership = UNDISPUTED,
     ) -> None:
         self._problems = problems if problems is not None else Problems(clock.now_ms)
+        self._ownership = ownership
         self._store = store
         self._cluster_id = cluster_id
         self._view = view
@@ -218,8 +222,9 @@ class TopicRecorder:
             self._problems.record_repair((wanted.topic_id, 0), Tier.BUCKET, f"replaced because {problem}")
         self.written += 1
         self._stored[wanted.topic_id] = manifest
+        outranked = partial(self._ownership.note_outranked, wanted.topic_id, 0, name.leader_epoch)
         try:
-            await collect_topic_manifests(self._store, keys, name)
+            await collect_topic_manifests(self._store, keys, name, outranked)
         except ObjectStoreError as error:
             # The next manifest collects them.
             self.failures += 1

@@ -161,6 +161,15 @@ groups:
           summary: "A share group waits for records of {{ $labels.topic }} that cannot be read"
           description: "status.problems of the Cluster has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#sharepartitionblocked
+      - alert: StrandlineBucketIsNewer
+        expr: sum by (namespace) (strandline_problems{reason="BucketIsNewer"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Another copy of a cluster in {{ $labels.namespace }} has written to its bucket"
+          description: "The cluster uploads nothing, and may reject writes. status.problems of the Cluster has the choices."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#bucketisnewer
       - alert: StrandlineClusterSuperseded
         expr: sum by (namespace, instance) (strandline_problems{reason="Superseded"}) > 0
         for: 1m

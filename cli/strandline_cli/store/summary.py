@@ -60,6 +60,7 @@ _PROTECTION = {
     BUCKET_UNUSABLE: "uploads cannot be confirmed",
     Reason.UPLOADS_FAILING: "uploads are failing",
     Reason.OBJECT_DAMAGED: "objects are damaged",
+    Reason.BUCKET_IS_NEWER: "another copy of this cluster has written to it",
     Reason.SUPERSEDED: "a restored cluster has superseded this one",
 }
 

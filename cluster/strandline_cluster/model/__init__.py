@@ -11,6 +11,7 @@ from strandline_cluster.model.cluster import Authorization, Cluster
 from strandline_cluster.model.cluster_state import (
     ALL_BROKERS,
     ANNOTATION_AUTO_CREATE_TOPICS,
+    ANNOTATION_BUCKET_CONFLICT,
     ANNOTATION_BUCKET_STAMP,
     ANNOTATION_FLUSH_STATE,
     ANNOTATION_RESTORE_POINT,
@@ -136,6 +137,7 @@ __all__ = [
     "ANNOTATION_ACCEPT",
     "ANNOTATION_AUTO_CREATE_TOPICS",
     "ANNOTATION_BROKER_ID",
+    "ANNOTATION_BUCKET_CONFLICT",
     "ANNOTATION_BUCKET_STAMP",
     "ANNOTATION_CERTIFICATE",
     "ANNOTATION_FLUSH_REPORT",

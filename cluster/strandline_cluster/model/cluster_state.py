@@ -31,6 +31,7 @@ ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
 ANNOTATION_USES_SHARE_GROUPS: Final = f"{GROUP}/uses-share-groups"
+ANNOTATION_BUCKET_CONFLICT: Final = f"{GROUP}/bucket-conflict"
 ANNOTATION_BUCKET_STAMP: Final = f"{GROUP}/bucket-stamp"
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
@@ -114,6 +115,8 @@ class ClusterState:
     # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
     recovery: Recovery = field(default_factory=Recovery)
     bucket_stamp: BucketStamp = field(default_factory=BucketStamp)
+    # See `strandline_cluster.bucket_conflict`.
+    bucket_conflict: str = ""
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -160,6 +163,7 @@ class ClusterState:
             needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
             recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
+            bucket_conflict=annotations.get(ANNOTATION_BUCKET_CONFLICT, ""),
             bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
@@ -202,6 +206,8 @@ class ClusterState:
             annotations[ANNOTATION_RESTORE] = self.restore.text
         if self.recovery.incident:
             annotations[ANNOTATION_RECOVERY] = self.recovery.to_annotation()
+        if self.bucket_conflict:
+            annotations[ANNOTATION_BUCKET_CONFLICT] = self.bucket_conflict
         if self.bucket_stamp.number:
             annotations[ANNOTATION_BUCKET_STAMP] = str(self.bucket_stamp)
         return new_object(

@@ -60,7 +60,12 @@ _PENDING: Final = (
     "tiering_max_unuploaded_age_ms (ten minutes)"
 )
 BUCKET_UNUSABLE: Final = "BucketUnusable"
-_UNPROTECTED: Final = (Reason.UPLOADS_FAILING, Reason.OBJECT_DAMAGED, Reason.SUPERSEDED)
+_UNPROTECTED: Final = (
+    Reason.BUCKET_IS_NEWER,
+    Reason.UPLOADS_FAILING,
+    Reason.OBJECT_DAMAGED,
+    Reason.SUPERSEDED,
+)
 _THROTTLED: Final = "ProducersThrottled"
 _NO_READY_POD: Final = Problem(Reason.WAITING_FOR_BROKERS, "the bootstrap Service has no ready pod yet")
 _NAMED_BROKERS: Final = 5

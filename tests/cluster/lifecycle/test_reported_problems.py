@@ -91,7 +91,12 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
                 await asyncio.sleep(11)
                 is_ready = str(kind not in (Kind.PARTITION_UNAVAILABLE, Kind.REQUESTS_FAILING))
                 assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == (is_ready, kind)
-                unprotected = kind in (Kind.UPLOADS_FAILING, Kind.OBJECT_DAMAGED, Kind.SUPERSEDED)
+                unprotected = kind in (
+                    Kind.UPLOADS_FAILING,
+                    Kind.OBJECT_DAMAGED,
+                    Kind.SUPERSEDED,
+                    Kind.BUCKET_IS_NEWER,
+                )
                 assert (await demo.condition(CLUSTER, "TieringProtected"))[0] == str(not unprotected)
                 line = summary.bucket_line(await demo.status(CLUSTER))
                 assert ("up to date" in line) is not (unprotected or kind is Kind.BUCKET_OPERATION_FAILING)

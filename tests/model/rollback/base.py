@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,25 +11,25 @@ from typing import Any
 from tests.model.tiering_state import Numbers
 
 
-class TupleWorld:
-    """See `checker.System`. Subclasses define `first`, `moves` and `problem`."""
+class TupleWorld(ABC):
+    """See `checker.System`."""
 
     def __init__(self, bounds: Any, mutant: str = "") -> None:
         self.bounds = bounds
         self.mutant = mutant
         self._states: Numbers[Any] = Numbers()
 
+    @abstractmethod
     def first(self) -> Any:
         """Return the initial state."""
-        raise NotImplementedError
 
+    @abstractmethod
     def moves(self, now: Any) -> Iterator[tuple[str, Any]]:
         """Yield the label and the result of each step."""
-        raise NotImplementedError
 
+    @abstractmethod
     def problem(self, now: Any) -> str:
         """Return the violation in a state, or an empty string."""
-        raise NotImplementedError
 
     def initial(self) -> int:
         return self._states.intern(self.first())

@@ -186,7 +186,21 @@ def test_deleted_and_unwanted_topics_are_skipped() -> None:
     assert plan(found, "nothing").problems == ("there is no topic nothing in the bucket",)
 
 
-def test_two_topics_of_one_name_need_an_explicit_choice() -> None:
+def test_of_two_topics_of_one_name_the_one_that_the_cluster_wrote_last_is_restored() -> None:
+    current, forgotten = bare(named("a", 1)), bare(named("a", 2))
+    current = replace(
+        current, manifest=replace(current.manifest, written_at_ms=forgotten.manifest.written_at_ms + 1)
+    )
+    result = plan([current, forgotten])
+    assert [topic.keys.topic_id.int for topic in result.topics] == [1]
+    assert forgotten.label in " ".join(result.notes)
+    assert [topic.keys.topic_id.int for topic in plan([current, forgotten], "a", forgotten.label).topics] == [
+        2
+    ]
+    assert plan([current, forgotten], current.label, forgotten.label).problems
+
+
+def test_two_topics_of_one_name_and_age_need_an_explicit_choice() -> None:
     found = [bare(named("a", 1)), bare(named("a", 2)), bare(named("b", 3))]
     result = plan(found)
     assert result.topics == ()

@@ -1,0 +1,460 @@
+"""Decides whether this cluster owns its bucket, by the bucket stamp (design 11.7).
+
+The *stamp* is a counter that brokers raise in ClusterState and then write to the bucket. A higher stamp in the bucket
+therefore comes from another copy of the cluster: the original of this backup, or a clone of this original. A *check*
+precedes a broker's first write, and any write after the stamp has stood for `STAMP_INTERVAL_S`:
+
+    list the stamps -> read ClusterState -> raise the stamp -> save the view -> write the stamp -> list again
+
+A newer bucket becomes an *incident* in ClusterState, which shuts the gate of every broker:
+
+    no incident ──the bucket is newer──▶ incident ──accepted──▶ takeover ──all epochs raised──▶ no incident
+                                         incident ──the store has the bucket's stamp again──▶ no incident
+
+While the store is unavailable, the view's stamp stands in for the store's, so that uploads continue (invariant 3).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.problems import Kind
+from strandline_broker.tiering import takeover
+from strandline_broker.tiering.gate import GateShut, Ownership
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.bucket_conflict import BucketConflict, bucket_patch, conflict_of
+from strandline_cluster.flush import flush_of
+from strandline_cluster.model import (
+    ANNOTATION_ACCEPT,
+    CLUSTER,
+    CLUSTER_STATE,
+    MALFORMED,
+    PARTITION_SET,
+    BucketStamp,
+    ClusterState,
+    cluster_state_name,
+)
+from strandline_cluster.recovery import is_accepted, recovery_of
+from strandline_cluster.store import Conflict, Invalid, StoreError
+from strandline_tiered.keys import parse_stamp_key, stamp_key, stamps_prefix
+from strandline_tiered.newest_objects import delete_all
+from strandline_tiered.object_store import ObjectStoreError, Unavailable
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Awaitable, Callable
+    from uuid import UUID
+
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_cluster.store import ClusterStore
+    from strandline_cluster.view import Change, ClusterView
+
+logger = logging.getLogger(__name__)
+
+STAMP_INTERVAL_S: Final = 60.0
+"""A backup is recognized as old if the cluster has written to the bucket at least this long after it."""
+RETRY_INTERVAL_S: Final = 2.0
+"""How long a shut gate stays shut without another check."""
+_SHARE_S: Final = 0.1
+"""How long a failed request stands, so that the writers that waited for the check do not each repeat it."""
+POLL_INTERVAL_S: Final = 30.0
+"""Interval between the checks during an incident."""
+STEP_TIMEOUT_S: Final = 2.0
+"""How long a check waits for the store or the volume, and how long a starting broker waits for the bucket."""
+_MAX_ATTEMPTS: Final = 5
+_NEVER: Final = float("-inf")
+
+_NEWER: Final = "another copy of this cluster has written to the bucket"
+_BEHIND: Final = (
+    "the bucket is newer than this cluster, which is a clone or was restored from a backup; "
+    "brokers serve reads, but reject writes and leave the bucket unchanged"
+)
+_RECREATED: Final = (
+    "this cluster may be a clone, so it leaves the bucket unchanged until its recovery is accepted"
+)
+_DISPLACED: Final = f"{_NEWER}; brokers serve clients, but upload nothing, so their volumes fill up"
+_CHOICE: Final = (
+    "Stop the other cluster, and annotate this Cluster with {annotation}. That keeps the records on the volumes, adds the "
+    "bucket's records that continue them, and gives up the other cluster's remaining changes. Or restore the bucket into a "
+    "new Cluster, which gives up the records that are only on these volumes."
+)
+
+
+class BucketStamps(Ownership):
+    """One broker's part in the stamp protocol. `run` handles incidents, and writers trigger the checks."""
+
+    def __init__(
+        self,
+        tiering: Tiering,
+        *,
+        view: ClusterView,
+        store: ClusterStore,
+        view_applied: Callable[[], Awaitable[None]],
+        reject_producers: Callable[[str], None],
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        """`view_applied` waits until the view is saved and its roles are applied.
+
+        `reject_producers` gets the reason for rejecting them, or an empty string.
+        """
+        self._tiering = tiering
+        self._bucket = tiering.store.unchecked
+        self._view = view
+        self._store = store
+        self._view_applied = view_applied
+        self._reject_producers = reject_producers
+        self._clock = clock
+        self._rng = rng
+        self._checking = asyncio.Lock()
+        self._checks_begun = 0
+        # The outcome of the last check, and the time until which it stands.
+        self._failure: ObjectStoreError | None = None
+        self._valid_until = _NEVER
+        self._has_been_open = False
+        # The store's stamp, which is None before the first check, and when this process saw the stamp being raised.
+        self._stamp: BucketStamp | None = None
+        self._raised_at = _NEVER
+        # The bucket's stamp, if it was above the store's when this broker started.
+        self._newer_at_start = BucketStamp()
+        # Whether the leaders may still be in the epochs from before a takeover.
+        self._has_old_epochs = False
+        # Work for `run`. `_outranked` has the arguments of `note_outranked`, at most one entry for each partition.
+        self._obsolete: list[BucketStamp] = []
+        self._outranked: dict[tuple[UUID, int], tuple[int, int]] = {}
+        self._has_work = asyncio.Event()
+        self.rejects_writes = False
+        """Whether the logs may lack records that the bucket has. Retention on the volume then pauses too."""
+        view.on_change(self._on_change)
+        self._publish()
+
+    # -- for the writers; see `Ownership` --
+
+    async def admit_write(self, *, recheck: bool = False) -> None:
+        """Run a check if one is due. Concurrent writers share it. Raises ObjectStoreError."""
+        if conflict_of(self._view.state).incident:
+            raise GateShut(_NEWER)
+        if _is_recreated(self._view.state):
+            raise GateShut(_RECREATED)
+        await self._check_if_due(recheck=recheck)
+
+    def note_outranked(self, topic_id: UUID, partition: int, own_epoch: int, bucket_epoch: int) -> None:
+        """See `Ownership`."""
+        self._outranked[topic_id, partition] = own_epoch, bucket_epoch
+        self._has_work.set()
+
+    @property
+    def is_shut(self) -> bool:
+        """See `Ownership`."""
+        state = self._view.state
+        return (
+            isinstance(self._failure, GateShut) or bool(conflict_of(state).incident) or _is_recreated(state)
+        )
+
+    @property
+    def may_delete_records(self) -> bool:
+        """See `Ownership`."""
+        return not (self.is_shut or self._view.is_frozen or recovery_of(self._view.state).is_held)
+
+    @property
+    def takeover_epoch(self) -> int:
+        """See `Ownership`."""
+        return conflict_of(self._view.state).takeover_epoch
+
+    # -- checks --
+
+    async def check_at_start(self) -> str:
+        """Return why the view must freeze, or an empty string. Another broker's view may have the bucket's stamp."""
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_S):
+                newest = await self._list_newest()
+                state = await self._read_state()
+        except (ObjectStoreError, StoreError, TimeoutError) as error:
+            logger.warning("starting before the bucket's stamp is compared with the store's: %r", error)
+            return ""
+        if newest <= state.bucket_stamp or conflict_of(state).incident:
+            return ""
+        self._newer_at_start = newest
+        self._publish()
+        return "the bucket has a newer stamp than the ClusterState"
+
+    async def _check_if_due(self, *, recheck: bool) -> None:
+        begun = self._checks_begun
+        if recheck or self._clock.monotonic() >= self._valid_until:
+            async with self._checking:
+                if (recheck and begun == self._checks_begun) or self._clock.monotonic() >= self._valid_until:
+                    await self._run_check()
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
+
+    async def _run_check(self) -> None:
+        self._checks_begun += 1
+        self._valid_until = _NEVER  # the caller may be cancelled
+        try:
+            await self._check()
+        except ObjectStoreError as error:
+            self._failure = error
+            self._valid_until = self._clock.monotonic() + (
+                RETRY_INTERVAL_S if isinstance(error, GateShut) else _SHARE_S
+            )
+        else:
+            self._failure, self._has_been_open = None, True
+            if self._obsolete and not self._outranked:
+                self._has_work.set()
+            since = self._clock.monotonic() if self._is_stamp_due else self._raised_at
+            self._valid_until = since + STAMP_INTERVAL_S
+
+    @property
+    def _is_stamp_due(self) -> bool:
+        return self._clock.monotonic() >= self._raised_at + STAMP_INTERVAL_S
+
+    async def _check(self) -> None:
+        """Return if the cluster owns the bucket. Raises ObjectStoreError."""
+        newest = await self._list_newest()
+        for _ in range(_MAX_ATTEMPTS):
+            try:
+                state = await self._read_current_state()
+                await self._compare(state, newest)
+                # The stamp rises only while both copies agree, so that an old store cannot overtake the bucket.
+                if newest == state.bucket_stamp and self._is_stamp_due and self._view.detects_rollbacks:
+                    state = await self._update(state, conflict_of(state), self._stamp_above(newest))
+            except Conflict:
+                continue
+            except (StoreError, TimeoutError) as error:
+                self._check_without_store(newest, error)
+                return
+            if newest == state.bucket_stamp:
+                return
+            await self._save_view(state.bucket_stamp)
+            await self._bucket.put(stamp_key(self._tiering.cluster_id, *state.bucket_stamp), ())
+            newest = max(await self._list_newest(), state.bucket_stamp)
+            if newest == state.bucket_stamp and not self._is_stamp_due:
+                return
+        raise Unavailable("the bucket stamp keeps changing")
+
+    async def _compare(self, state: ClusterState, newest: BucketStamp) -> None:
+        """Record or end an incident, and raise GateShut unless the broker may write. Also raises StoreError."""
+        conflict = conflict_of(state)
+        if newest > state.bucket_stamp or conflict.pending_epoch:
+            if not conflict.incident:
+                conflict = conflict._replace(
+                    incident=f"bucket-{self._rng.getrandbits(32):08x}", rejects_writes=True
+                )
+            # A broker that has owned the bucket since its start proves that the volumes are not from a backup.
+            await self._update(
+                state, conflict._replace(rejects_writes=conflict.rejects_writes and not self._has_been_open)
+            )
+            raise GateShut(_NEWER)
+        if conflict.incident:
+            await self._update(state, BucketConflict(takeover_epoch=conflict.takeover_epoch))
+        if _is_recreated(state):
+            raise GateShut(_RECREATED)
+        if self._has_old_epochs:
+            if not (await self._view.refresh(PARTITION_SET) and await self._save_view(state.bucket_stamp)):
+                raise GateShut("the leader epochs of the takeover are not applied yet")
+            self._has_old_epochs = False
+
+    def _check_without_store(self, newest: BucketStamp, error: Exception) -> None:
+        state = self._view.state
+        is_trusted = self._has_been_open or not (self._view.is_frozen or isinstance(error, _OlderStore))
+        if state is None or newest > state.bucket_stamp or not is_trusted or self._has_old_epochs:
+            raise GateShut(
+                f"the bucket may be newer than this cluster, and the cluster store cannot tell: {error!r}"
+            )
+
+    async def _save_view(self, stamp: BucketStamp) -> bool:
+        """Save a view with this stamp, so that a rollback of the store alone needs no acceptance. Return the success.
+
+        A full volume must not stop the uploads that would free it, so the stamp is written even if this fails.
+        """
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_S):
+                await self._view.wait_until(
+                    lambda view: view.state is not None and view.state.bucket_stamp >= stamp
+                )
+                await self._view_applied()
+        except TimeoutError:
+            return False
+        return True
+
+    # -- the two copies of the stamp --
+
+    async def _list_newest(self) -> BucketStamp:
+        listed = [
+            parse_stamp_key(info.key)
+            async for info in self._bucket.list(stamps_prefix(self._tiering.cluster_id))
+        ]
+        *self._obsolete, newest = sorted(BucketStamp(*name) for name in listed if name) or [BucketStamp()]
+        return newest
+
+    async def _read_state(self) -> ClusterState:
+        async with asyncio.timeout(STEP_TIMEOUT_S):
+            obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
+        try:
+            return ClusterState.from_object(obj)
+        except MALFORMED as error:
+            raise Invalid(f"the ClusterState is malformed: {error!r}") from error
+
+    async def _read_current_state(self) -> ClusterState:
+        """Read ClusterState. Raises StoreError, also if it is older than the view, which is then about to freeze."""
+        known = self._view.state
+        state = await self._read_state()
+        if known is None or state.uid != known.uid or state.bucket_stamp < known.bucket_stamp:
+            raise _OlderStore("the ClusterState is older than this broker's view")
+        if self._view.is_frozen or state.recovery.is_frozen:
+            raise _OlderStore("the cluster's objects are being recovered")
+        if self._stamp is None:
+            self._stamp = state.bucket_stamp
+        self._note_stamp(state.bucket_stamp)
+        return state
+
+    async def _update(
+        self, state: ClusterState, conflict: BucketConflict, stamp: BucketStamp | None = None
+    ) -> ClusterState:
+        """Change the conflict, and the stamp if one is given. Raises Conflict, another StoreError, or TimeoutError."""
+        if stamp is None and conflict == conflict_of(state):
+            return state
+        patch = bucket_patch(state, stamp or state.bucket_stamp, conflict)
+        async with asyncio.timeout(STEP_TIMEOUT_S):
+            obj = await self._store.patch_if(
+                CLUSTER_STATE, state.name, uid=state.uid, tests=patch.tests, operations=patch.operations
+            )
+        state = ClusterState.from_object(obj)
+        self._note_stamp(state.bucket_stamp)
+        return state
+
+    def _stamp_above(self, stamp: BucketStamp, distance: int = 1) -> BucketStamp:
+        return BucketStamp(stamp.number + distance, f"{self._rng.getrandbits(64):016x}")
+
+    def _note_stamp(self, stamp: BucketStamp) -> None:
+        if self._stamp is not None and stamp > self._stamp:
+            self._stamp, self._raised_at = stamp, self._clock.monotonic()
+
+    # -- incidents --
+
+    def _on_change(self, change: Change) -> None:
+        if change.kind == CLUSTER and change.substantial:
+            self._has_work.set()
+        if not isinstance(new := change.new, ClusterState):
+            return
+        old = change.old if isinstance(change.old, ClusterState) else None
+        self._note_stamp(new.bucket_stamp)
+        if flush_of(old).id != flush_of(new).id:
+            # Every flush writes the cluster record, so any backup from before the flush is then recognized as old.
+            self._raised_at = self._valid_until = _NEVER
+        if (conflict_of(old), recovery_of(old)) != (conflict_of(new), new.recovery):
+            self._valid_until = _NEVER
+            self._has_old_epochs |= bool(conflict_of(old).incident)
+            self._has_work.set()
+        self._publish()
+
+    async def run(self) -> None:
+        """Write this process's first stamp, and then handle incidents until cancelled."""
+        backoff = Backoff(self._rng, first_s=RETRY_INTERVAL_S, cap_s=POLL_INTERVAL_S)
+        while True:
+            self._has_work.clear()
+            delay_s = POLL_INTERVAL_S
+            try:
+                await self._work()
+                backoff.reset()
+            except GateShut:
+                delay_s = backoff.next_s()
+            except (ObjectStoreError, StoreError, TimeoutError) as error:
+                delay_s = backoff.next_s()
+                logger.warning("cannot update the bucket stamp, retrying: %r", error)
+            self._publish()
+            if self.rejects_writes and not self.is_shut:
+                delay_s = RETRY_INTERVAL_S
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(delay_s):
+                    await self._has_work.wait()
+
+    async def _work(self) -> None:
+        conflict, cluster = conflict_of(self._view.state), self._view.cluster
+        incidents = [conflict.incident] if conflict.incident else []
+        if not incidents and not self._has_old_epochs:
+            incidents = self._tiering.divergences()
+        accepted = next((name for name in incidents if is_accepted(cluster, name)), "")
+        if accepted or conflict.pending_epoch:
+            await self._take_over(conflict, accepted)
+        if self.is_shut or self._outranked or self._has_old_epochs or not self._has_been_open:
+            await self._check_if_due(recheck=self._has_been_open)
+        for (topic_id, index), (own_epoch, bucket_epoch) in list(self._outranked.items()):
+            topic = self._view.visible_or_hidden(topic_id)
+            part = topic.partition_set(index) if topic is not None else None
+            # The patch fails for a deposed leader, whose successor has written the higher epoch.
+            if part is not None and part.partition(index).leader_epoch == own_epoch:
+                await takeover.raise_epochs(self._store, part, [index], bucket_epoch + 1)
+            del self._outranked[topic_id, index]
+        await self._delete_obsolete()
+
+    async def _delete_obsolete(self) -> None:
+        async with self._checking:  # the check that listed them may still shut the gate
+            obsolete = self._obsolete if self._failure is None else []
+        await delete_all(self._bucket, [stamp_key(self._tiering.cluster_id, *stamp) for stamp in obsolete])
+        obsolete.clear()
+
+    async def _take_over(self, conflict: BucketConflict, incident: str) -> None:
+        """Raise all leader epochs and then the stamp above the bucket's. Any broker can continue another's takeover."""
+        cluster_id, state = self._tiering.cluster_id, await self._read_current_state()
+        if conflict_of(state) != conflict or _is_recreated(state) or not self._view.detects_rollbacks:
+            return
+        if not conflict.pending_epoch:
+            epoch = await takeover.first_unused_epoch(self._bucket, cluster_id, self._view)
+            state = await self._read_current_state()  # the listing may take longer than a stamp stands
+            if conflict_of(state) != conflict:
+                return
+            conflict = conflict._replace(incident=incident, pending_epoch=epoch)
+            state = await self._update(state, conflict)
+        await takeover.raise_all_epochs(self._store, self._view.cluster_name, conflict.pending_epoch)
+        await takeover.remove_foreign_tombstones(self._bucket, cluster_id, self._view)
+        # The other cluster's store may be one stamp ahead of the bucket.
+        stamp = self._stamp_above(max(await self._list_newest(), state.bucket_stamp), distance=2)
+        self._has_old_epochs = True
+        await self._update(state, BucketConflict(takeover_epoch=conflict.pending_epoch), stamp)
+        logger.warning(
+            "this cluster has taken over its bucket in epoch %d, as %s accepts",
+            conflict.pending_epoch,
+            ANNOTATION_ACCEPT,
+        )
+
+    def _publish(self) -> None:
+        """Report the incident, and reject producers for as long as the logs may lack records of the bucket."""
+        state, problems = self._view.state, self._tiering.problems
+        conflict = conflict_of(state)
+        if conflict.incident:
+            self.rejects_writes, self._newer_at_start = conflict.rejects_writes, BucketStamp()
+            next_step = _CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={conflict.incident}")
+            problems.report(
+                Kind.BUCKET_IS_NEWER, _BEHIND if self.rejects_writes else _DISPLACED, next_step=next_step
+            )
+        else:
+            # A record that is appended before its log is compared with the manifest would make the two diverge.
+            is_comparing = self.rejects_writes and (self._has_old_epochs or self._tiering.is_loading)
+            self.rejects_writes = is_comparing or (
+                state is not None and self._newer_at_start > state.bucket_stamp
+            )
+            problems.clear(Kind.BUCKET_IS_NEWER)
+        if conflict.rejects_writes:
+            cause, next_step = (
+                "producers are rejected because the bucket is newer",
+                "See the problem BucketIsNewer.",
+            )
+            problems.report(Kind.PARTITION_UNAVAILABLE, cause, key="bucket", next_step=next_step)
+        else:
+            problems.clear(Kind.PARTITION_UNAVAILABLE, key="bucket")
+        self._reject_producers(_BEHIND if self.rejects_writes else "")
+
+
+class _OlderStore(StoreError):  # noqa: N818 - names what was found
+    """The ClusterState comes from a backup, so it cannot vouch for a write."""
+
+
+def _is_recreated(state: ClusterState | None) -> bool:
+    """Whether the cluster's objects were created again from a backup, so that the original may still be running."""
+    hold = recovery_of(state).hold
+    return hold is not None and hold.is_recreated

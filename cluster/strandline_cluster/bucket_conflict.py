@@ -1,0 +1,61 @@
+"""What brokers have found out about a newer bucket, which is an annotation on ClusterState (design 11.7). Pure."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import NamedTuple
+
+from strandline_cluster.flush import parse_annotation, to_annotation
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    ANNOTATION_BUCKET_CONFLICT,
+    ANNOTATION_BUCKET_STAMP,
+    BucketStamp,
+    ClusterState,
+)
+from strandline_cluster.patches import Patch
+
+
+class BucketConflict(NamedTuple):
+    """The annotation.
+
+    - `incident`: the name under which an administrator can accept a takeover, or empty if the bucket is not newer.
+    - `rejects_writes`: the bucket was already newer when the brokers started, so the volumes may be old too.
+    - `pending_epoch`: while an accepted takeover is unfinished, the leader epoch that every partition must reach.
+    - `takeover_epoch`: that epoch of the last finished takeover. Objects of lower epochs may be another cluster's.
+    """
+
+    incident: str = ""
+    rejects_writes: bool = False
+    pending_epoch: int = 0
+    takeover_epoch: int = 0
+
+
+@lru_cache(maxsize=16)
+def _parse(text: str) -> BucketConflict:
+    return parse_annotation(BucketConflict(), text)
+
+
+def conflict_of(state: ClusterState | None) -> BucketConflict:
+    """Return the state of a cluster's conflict with its bucket."""
+    return _parse(state.bucket_conflict if state is not None else "")
+
+
+def bucket_patch(state: ClusterState, stamp: BucketStamp, conflict: BucketConflict) -> Patch:
+    """Return the patch that sets the bucket stamp and the conflict, unless another writer has changed either."""
+    former = {
+        ANNOTATION_BUCKET_STAMP: str(state.bucket_stamp) if state.bucket_stamp.number else None,
+        ANNOTATION_BUCKET_CONFLICT: state.bucket_conflict or None,
+    }
+    changed = {}
+    if stamp != state.bucket_stamp:
+        changed[ANNOTATION_BUCKET_STAMP] = str(stamp)
+    if conflict != conflict_of(state):
+        changed[ANNOTATION_BUCKET_CONFLICT] = to_annotation(conflict)
+    parent = "metadata", "annotations"
+    if not state.has_annotations:
+        return Patch([(pointer(*parent), None)], [{"op": "add", "path": pointer(*parent), "value": changed}])
+    return Patch(
+        [(pointer(*parent, name), value) for name, value in former.items()],
+        [{"op": "add", "path": pointer(*parent, name), "value": value} for name, value in changed.items()],
+    )

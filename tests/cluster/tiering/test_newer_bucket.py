@@ -1,0 +1,279 @@
+"""A clone or a restored backup of a cluster never damages a newer bucket (design 11.7)."""
+
+from __future__ import annotations
+
+import asyncio
+from uuid import UUID
+
+import pytest
+from tests.harness.cluster_copies import SETTLE_S, site
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.tiered_trio import Away
+from tests.harness.trio import TOPIC, patch_spec
+
+from strandline_broker.errors import ErrorCode
+from strandline_cluster.model import CLUSTER_STATE
+from strandline_tiered.keys import TopicKeys
+from strandline_tiered.newest_objects import load_newest_record, load_newest_topic_manifest, sweep_if_needed
+
+OK, REJECTED = {ErrorCode.NONE}, {ErrorCode.KAFKA_STORAGE_ERROR}
+OLD = [b"old-0", b"old-1"]
+OFFLOADED = {"local.retention.bytes": "1"}
+COMPACTED = {"cleanup.policy": "compact"}
+both_policies = pytest.mark.parametrize("config", [OFFLOADED, COMPACTED], ids=["offloaded", "compacted"])
+
+
+async def backup_of(original, config=None):
+    """Return a backup whose two records are in the bucket."""
+    await original.create(config)
+    for value in (b"old-0", b"old-1"):
+        assert await original.produce(value) == OK
+        assert await original.flush()
+    await asyncio.sleep(3)
+    assert (original.partition(0).log.start_offset > 0) == (config is OFFLOADED)
+    return original.back_up()
+
+
+def holds(bucket, value):
+    return any(value in content for content in bucket.objects.values())
+
+
+def remove_stamps(bucket):
+    """Leave the bucket as a version without stamps does, so that only the logs and manifests can be compared."""
+    for key in [key for key in bucket.objects if "/stamps/" in key]:
+        del bucket.objects[key]
+
+
+@pytest.mark.parametrize(("config", "brokers"), [(OFFLOADED, 3), (COMPACTED, 1)])
+def test_an_old_backup_only_reads_until_it_is_accepted_and_then_gains_the_newer_records(
+    tmp_path, config, brokers
+):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket, brokers=brokers) as original:
+            backup = await backup_of(original, config)
+            await original.restart(0)
+            assert await original.produce(b"new") == OK
+            assert await original.flush()
+        before = dict(bucket.objects)
+        async with site(tmp_path, bucket, brokers=brokers, backup=backup) as restored:
+            await restored.accept("strandline.io/accept=bucket-00000000")
+            await restored.restart(0)
+            assert await restored.produce(b"early") == REJECTED
+            assert await restored.values() == OLD
+            assert bucket.objects == before
+
+            accepting = asyncio.create_task(restored.accept(restored.advice()))
+            async with asyncio.timeout(30):
+                while await restored.produce(b"retried") != OK:
+                    await asyncio.sleep(0.002)
+            await accepting
+            assert await restored.values() == [*OLD, b"new", b"retried"]
+            assert await restored.flush()
+            assert not restored.advice()
+
+    run(scenario())
+
+
+def test_the_records_of_an_old_backup_do_not_expire_before_the_acceptance(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original, {"remote.storage.enable": "false", "retention.ms": "60000"})
+            assert await original.flush()
+        await asyncio.sleep(600)
+        async with site(tmp_path, bucket, backup=backup) as restored:
+            assert await restored.values() == OLD
+            await restored.accept(restored.advice())
+            assert restored.partition(0).log_start_offset == len(OLD)
+
+    run(scenario())
+
+
+def test_a_clone_from_before_the_last_minute_of_uploads_leaves_the_original_alone(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket, tiering_max_unuploaded_age_ms="60000") as original:
+            backup = await backup_of(original)
+            await original.produce(b"new")
+            await asyncio.sleep(62)
+            async with site(tmp_path, bucket, backup=backup) as clone:
+                assert await clone.produce(b"test") == REJECTED
+                assert await original.flush()
+                assert not original.advice()
+
+    run(scenario())
+
+
+@both_policies
+def test_an_original_keeps_serving_when_a_fresh_clone_takes_the_bucket_and_can_take_it_back(tmp_path, config):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket, tiering_scrub_interval_ms="2000") as original:
+            backup = await backup_of(original, config)
+            await original.produce(b"new")
+            async with site(tmp_path, bucket, backup=backup) as clone:
+                assert await clone.produce(b"test-0", b"test-1") == OK
+                assert await clone.flush()
+            assert not await original.flush(5)
+            await original.restart(0)
+            assert await original.produce(b"later") == OK
+            assert await original.values() == [*OLD, b"new", b"later"]
+
+            await original.accept(original.advice())
+            assert await original.flush()
+            await asyncio.sleep(SETTLE_S)
+            assert await original.values() == [*OLD, b"new", b"later"]
+            assert b"new" in bytes(await original.partition(0).tier.remote.read(2, 1))
+            assert holds(bucket, b"test-1"), "the other cluster's records stay in the bucket"
+
+    run(scenario())
+
+
+def test_a_broker_that_restarts_in_a_displaced_original_accepts_writes(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket, brokers=2) as original:
+            await original.create()
+            await asyncio.sleep(12)
+            await bucket.put(f"{original.state.cluster_id}/stamps/0000000099-aa", ())
+            await original.restart(0)
+            await original.restart(1)
+            assert original.advice()
+            assert await original.produce(b"new") == OK
+
+    run(scenario())
+
+
+def test_a_takeover_brings_back_a_topic_that_only_the_other_cluster_has_purged(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original)
+            assert await original.flush()
+            keys = TopicKeys(
+                UUID(original.state.cluster_id), TOPIC, UUID(bytes=original.partition(0).topic_id)
+            )
+        await sweep_if_needed(bucket, keys)
+        async with site(tmp_path, bucket, backup=backup) as restored:
+            await restored.accept(restored.advice())
+            assert await restored.flush()
+            assert (await load_newest_topic_manifest(bucket, keys)).deleted_at_ms is None
+            assert holds(bucket, b"old-0")
+
+    run(scenario())
+
+
+@both_policies
+def test_without_stamps_a_shorter_log_recovers_and_all_writers_outrank_the_bucket(tmp_path, config):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original, config)
+            for _ in range(3):
+                await original.restart(0)
+            await original.produce(b"new")
+            assert await original.flush()
+        remove_stamps(bucket)
+        async with site(tmp_path, bucket, backup=backup) as restored:
+            assert await restored.values() == [*OLD, b"new"]
+            record = await load_newest_record(bucket, UUID(restored.state.cluster_id))
+            assert record.written_at_ms == restored.brokers[0].keeper.record.stored.written_at_ms
+
+    run(scenario())
+
+
+@both_policies
+def test_different_records_of_one_epoch_both_stay_until_the_log_is_accepted(tmp_path, config):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original, config)
+            await original.crash(0)
+            await original.start(0)
+            await original.produce(b"new-0", b"new-1")
+            assert await original.flush()
+            epoch = original.partition(0).leader_epoch
+        remove_stamps(bucket)
+        faulty = FaultyStore(bucket, Away())
+        async with site(tmp_path, faulty, backup=backup) as restored:
+            assert await restored.produce(b"other") == OK
+            assert restored.partition(0).leader_epoch == epoch
+            faulty.plan = None
+            await asyncio.sleep(35)
+            (stuck,) = restored.brokers[0].tiering.stats(restored.partition(0)).problems
+            assert await restored.values() == [*OLD, b"other"]
+            assert not holds(bucket, b"other")
+
+            await restored.accept(stuck.message)
+            assert await restored.flush()
+            assert await restored.values() == [*OLD, b"other"]
+            assert holds(bucket, b"other")
+            assert holds(bucket, b"new-1")
+
+    run(scenario())
+
+
+def test_a_fresh_clone_with_new_uids_leaves_the_bucket_alone_until_its_hold_is_accepted(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            snapshot, disks = await backup_of(original, OFFLOADED)
+            states, name = snapshot.objects[CLUSTER_STATE], original.state.name
+            states[name] = states[name].replace(original.state.uid.encode(), str(UUID(int=5)).encode())
+        before = dict(bucket.objects)
+        async with site(tmp_path, bucket, backup=(snapshot, disks)) as clone:
+            await clone.restart(0)
+            assert await clone.produce(b"test") == OK
+            assert await clone.values() == [*OLD, b"test"]
+            assert not await clone.flush(5)
+            assert bucket.objects == before
+            await clone.accept(f"strandline.io/accept={clone.state.recovery.incident}")
+            assert await clone.flush()
+
+    run(scenario())
+
+
+def test_after_a_rollback_of_only_the_store_uploads_resume_but_deletions_wait_for_the_hold(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as cluster:
+            snapshot, _ = await backup_of(cluster)
+            config = {"retention.ms": "30000"}
+            await patch_spec(cluster.made.store, "Topic", TOPIC, "config", config)
+            assert await cluster.flush()
+            await cluster.restore_store(snapshot)
+            await asyncio.sleep(60)
+            assert cluster.state.recovery.is_held
+            assert await cluster.produce(b"new") == OK
+            assert await cluster.flush()
+            assert not cluster.state.bucket_conflict
+            assert holds(bucket, b"old-0")
+            await patch_spec(cluster.made.store, "Topic", TOPIC, "config", config)
+            await until(lambda: not holds(bucket, b"old-0"))
+
+    run(scenario())
+
+
+def test_the_bucket_stops_a_broker_that_has_been_down_since_the_backup_from_leading_alone(tmp_path):
+    async def scenario():
+        async with site(tmp_path, MemoryStore(), brokers=2) as cluster:
+            snapshot, _ = await backup_of(cluster, {"min.insync.replicas": "1"})
+            await cluster.crash(0)
+            await cluster.in_sync(1)
+            assert await cluster.produce(b"new") == OK
+            assert await cluster.flush()
+            await cluster.crash(1)
+            await cluster.restore_store(snapshot)
+            stale = asyncio.create_task(cluster.start(0))
+            await asyncio.sleep(20)
+            assert cluster.state.recovery.is_frozen
+            await asyncio.gather(cluster.start(1), stale)
+            await cluster.in_sync(2)
+            assert await cluster.produce(b"later") == OK
+            assert await cluster.values() == [*OLD, b"new", b"later"]
+            assert not cluster.state.bucket_conflict
+
+    run(scenario())
