@@ -154,9 +154,9 @@ class StoreGuard:
     def complete(self, lease: BrokerLease) -> BrokerLease:
         """Return the Lease with the current stamp and announcement."""
         stamp = self._stamp
-        return replace(
-            lease, stamp=stamp.value, volume_id=stamp.volume_id, frozen=self._view.provenance.frozen
-        )
+        # A value that was continued from another volume is not this volume's until it is saved.
+        volume_id = stamp.volume_id if stamp.saved in (0, stamp.value) else ""
+        return replace(lease, stamp=stamp.value, volume_id=volume_id, frozen=self._view.provenance.frozen)
 
     def after_write(self, lease: BrokerLease) -> None:
         """Record that the store has accepted this Lease."""

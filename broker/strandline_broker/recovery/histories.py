@@ -36,12 +36,19 @@ def _continues(known: PartitionState, stored: PartitionState, witnesses: Collect
 
 
 def has_diverged(
-    known: PartitionState, stored: PartitionState, min_isr: int, witnesses: Collection[int]
+    known: PartitionState,
+    stored: PartitionState,
+    min_isr: int,
+    witnesses: Collection[int],
+    running: Collection[ReplicaRef],
 ) -> bool:
-    """Return whether overruled brokers may have acknowledged records that a leader of the donor's history lacks."""
+    """Return whether overruled brokers may have acknowledged records that a leader of the donor's history lacks.
+
+    Only the logs in `running` count, because an old store also lists brokers and volumes that were removed since.
+    """
     if any(broker_id in witnesses for broker_id in stored.isr_ids) or _continues(known, stored, witnesses):
         return False
-    overruled = [ref for ref in _eligible(stored) if ref.broker_id not in witnesses]
+    overruled = [ref for ref in _eligible(stored) if ref.broker_id not in witnesses and ref in running]
     return len(overruled) >= effective_min_isr(min_isr, stored) and not _eligible(known) <= _eligible(stored)
 
 
@@ -103,6 +110,8 @@ def overruled_logs(
                 ref.broker_id == broker_id for ref in _eligible(after)
             ):
                 continue
-            has_acknowledged = has_diverged(after, before, part.min_insync_replicas, witnesses)
+            has_acknowledged = has_diverged(
+                after, before, part.min_insync_replicas, witnesses, _eligible(before)
+            )
             (logs.set_aside if has_acknowledged else logs.truncate).append((part.topic_id, index))
     return logs

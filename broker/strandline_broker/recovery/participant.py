@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.5
+# The limit for all brokers together.
+_MAX_POLLS_PER_S: Final = 50
 _MAX_ERROR_LENGTH: Final = 300
 
 
@@ -92,7 +94,7 @@ class Participant:
             else:
                 self._note_error("")
             await self._announce()
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(max(POLL_INTERVAL_S, len(self._view.leases) / _MAX_POLLS_PER_S))
 
     @property
     def _frozen(self) -> FrozenView:
@@ -166,7 +168,7 @@ class Participant:
         if current is None or current.recovery != state.recovery:
             return
         recovery = state.recovery
-        if recovery.donors and self._broker_id not in recovery.witnesses:
+        if self._broker_id not in recovery.witnesses:
             logs = overruled_logs(
                 self._broker_id, view.partition_sets(), listing.partition_sets(), recovery.witnesses
             )

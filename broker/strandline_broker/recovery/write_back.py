@@ -17,7 +17,7 @@ from uuid import UUID
 import orjson
 
 from strandline_broker.recovery.histories import has_diverged, recovered_slice
-from strandline_broker.recovery.reads import read_state
+from strandline_broker.recovery.reads import read_leases, read_state
 from strandline_cluster.acl import Permission
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -40,6 +40,7 @@ from strandline_cluster.model import (
     PartitionSet,
     Recovery,
     RecoveryPhase,
+    ReplicaRef,
     new_object,
 )
 from strandline_cluster.recovery import next_era, recovery_patch
@@ -88,7 +89,7 @@ class WriteBack:
             return
         if kind == ACCESS_RULES:
             await self._write_all(kind, self._recovered_rules(stored, state), stored)
-        elif not recovery.is_chosen and (divergence := await self._find_divergence(stored, recovery)):
+        elif not recovery.is_chosen and (divergence := await self._find_divergence(stored, recovery, frozen)):
             await self._record(state, replace(recovery, phase=RecoveryPhase.DIVERGED, divergence=divergence))
             return
         else:
@@ -109,11 +110,14 @@ class WriteBack:
             ):
                 yield obj
 
-    async def _find_divergence(self, stored: _Objects, recovery: Recovery) -> str:
+    async def _find_divergence(self, stored: _Objects, recovery: Recovery, frozen: FrozenView) -> str:
         """Return what overruled brokers may have done that the write-back would undo, or an empty string."""
-        frozen_count = sum(lease.frozen is not None for lease in self._view.leases.values())
+        leases = await read_leases(self._store, self._view.cluster_name)
+        running = {
+            ReplicaRef(lease.broker_id, lease.generation) for lease in leases if lease.frozen is not None
+        }
         # The evidence of a minority may come from its own Leases alone, so its settings may be the older ones.
-        is_minority = 2 * len(recovery.witnesses) < frozen_count
+        is_minority = 2 * len(recovery.witnesses) < len(frozen.brokers)
         for obj in self._known_slices():
             await asyncio.sleep(0)
             known = PartitionSet.from_object(obj)
@@ -126,7 +130,7 @@ class WriteBack:
                 return f"changed topic {known.topic_name}"
             pairs = zip(known.partitions, other.partitions, strict=False)
             for index, (before, after) in enumerate(pairs, known.first_partition):
-                if has_diverged(before, after, other.min_insync_replicas, recovery.witnesses):
+                if has_diverged(before, after, other.min_insync_replicas, recovery.witnesses, running):
                     return f"acknowledged records of {known.topic_name}-{index}"
         if is_minority and _specs((await self._list(ACCESS_RULES)).values()) != _specs(
             self._view.saved_objects(ACCESS_RULES)

@@ -50,6 +50,8 @@ UNAVAILABLE_AFTER_FAILURES: Final = 16
 
 RETIRE_RETRY_S: Final = 1.0
 """Delay before retirement is retried because a partition was assigned here or the store was unavailable."""
+SHUTDOWN_STAMP_TIMEOUT_S: Final = 1.0
+"""How long a slow disk may delay the release of the Lease."""
 SHUTDOWN_UPDATE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for each of its two Lease updates."""
 
@@ -227,10 +229,12 @@ class Registration:
 
         The `stamp` first advances, so that any snapshot from before the stop is recognized as older at the next start.
         """
+        if stamp is not None:
+            with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
+                async with asyncio.timeout(SHUTDOWN_STAMP_TIMEOUT_S):
+                    await stamp.advance_twice(self.keeper.renew_once)
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
             async with asyncio.timeout(SHUTDOWN_UPDATE_TIMEOUT_S):
-                if stamp is not None:
-                    await stamp.advance_twice(self.keeper.renew_once)
                 await self.keeper.release()
 
     def _lost(self, successor: BrokerLease | None) -> None:

@@ -135,7 +135,7 @@ class Recovery:
     donors: dict[str, Donor] = field(default_factory=dict)
     # The kinds that their donors have written back.
     written: tuple[str, ...] = ()
-    # The brokers that share the donors' history. If there are donors, all other brokers are overruled.
+    # The brokers that share the donors' history. All other brokers are overruled.
     witnesses: tuple[int, ...] = ()
     # An administrator chose the history with `recover-from`.
     is_chosen: bool = False

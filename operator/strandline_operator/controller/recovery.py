@@ -60,7 +60,11 @@ def decide_recovery(world: World) -> list[Action]:
     views, chosen = _ready_views(world), _chosen_broker(world)
     if chosen is None and _missing_brokers(world):
         return []
-    if not any(view.evidence for view in views.values()):
+    # A chosen view is written back even without evidence, because its new epochs fence the missing brokers.
+    has_donor = (
+        bool(views[chosen].versions) if chosen is not None else any(view.evidence for view in views.values())
+    )
+    if not has_donor:
         return [_end_without_write_back(world, views)]
     planned = _plan(recovery, views, chosen)
     if (planned.donors, planned.witnesses, planned.is_chosen) == (
@@ -168,7 +172,11 @@ def _end_without_write_back(world: World, views: _Views) -> Patch:
         if not on_volumes and (status := restore.initial_status(world)) is not None:
             path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
             operations.append({"op": "add", "path": path, "value": status.text})
-    return _patch(world, Recovery(recovery.incident, phase, era, hold=recovery.hold), *operations)
+    return _patch(
+        world,
+        Recovery(recovery.incident, phase, era, witnesses=tuple(views), hold=recovery.hold),
+        *operations,
+    )
 
 
 def _patch(world: World, recovery: Recovery, *more: Operation) -> Patch:

@@ -6,9 +6,10 @@ import re
 import pytest
 from tests.harness.in_process import now, run, until
 from tests.harness.older_store import STAMPS_ADVANCE_S, site_with_topic
-from tests.harness.trio import TOPIC, patch_spec
+from tests.harness.trio import TOPIC, ask, patch_spec
 from tests.simulation.store_server import Snapshot
 
+from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import model
 from strandline_cluster.acl import AclRule, Operation, Permission, ResourceType
 from strandline_cluster.model import (
@@ -370,5 +371,44 @@ def test_one_old_lease_does_not_let_a_stale_broker_overwrite_the_store(tmp_path)
             await site.annotate(ANNOTATION_RECOVER_FROM, choices(site.condition("HistoriesDiverged"))[1])
             await site.recovered()
             await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+def test_a_witness_that_returns_after_another_history_was_chosen_is_overruled(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path, min_isr=1) as site:
+            _, stale, current = await lead_alone(site)
+            assert await site.three.write(b"own") == [0]
+            site.launch(current[0])
+            await until(lambda: site.recovery.is_frozen)
+            await site.three.crash(current[0])
+            await site.annotate(ANNOTATION_RECOVER_FROM, f"{site.recovery.incident}/{stale}")
+            await site.recovered()
+            await asyncio.gather(*map(site.three.start, current))
+            await site.assert_serves(b"old", b"own")
+
+    run(scenario())
+
+
+def test_a_volume_that_was_drained_and_discarded_after_the_backup_is_no_second_history(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await site.made.create_topic("single")
+            await asyncio.sleep(1)
+            snapshot, view = await site.snapshot(), site.made.controller.view
+            (source,) = view.partition("single", 0).replicas
+            target = [(source + 1) % 3]
+            topics = [{"name": "single", "partitions": [{"partition_index": 0, "replicas": target}]}]
+            await ask(
+                site.three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, {"topics": topics, "timeout": 5000}
+            )
+            await until(lambda: list(view.partition("single", 0).replicas) == target)
+            await site.three.stop(source)
+            del site.made.machines.disks[source]
+            site.server.restore(snapshot)
+            site.launch(source)
+            await site.recovered()
+            assert list(view.partition("single", 0).isr_ids) == target
 
     run(scenario())

@@ -118,7 +118,9 @@ async def attach_another_volume_for_a_while(site):
     await asyncio.sleep(3)
     await site.three.stop(0)
     site.made.machines.disks[0] = original
-    await site.three.start(0)
+    original.fail_next("rename", errno.EIO, path_part=volume.META_FILE, skip=1, times=1000)
+    await site.three.start(0)  # the Lease now has a stamp that this volume cannot save
+    await fail_writes_of_the_stamp(site)
 
 
 async def drop_the_stamp_as_an_earlier_version_does(site):
