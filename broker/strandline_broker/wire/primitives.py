@@ -97,13 +97,24 @@ def read_array_length(buf: Buffer, pos: int, element_size: int) -> tuple[int, in
     return length, pos
 
 
+def _with_replacements(data: Buffer) -> str:
+    """Decode invalid UTF-8 with U+FFFD, as Kafka does. The result must still fit into a response or a stored record."""
+    text = str(data[: _MAX_STRING + 1], "utf-8", "replace")
+    if len(text.encode()) > _MAX_STRING:
+        raise DecodeError(f"string of {len(data)} bytes that are not UTF-8")
+    return text
+
+
 def read_compact_nullable_string(buf: Buffer, pos: int) -> tuple[str | None, int]:
     """Read a compact string or null."""
     length, pos = read_compact_length(buf, pos)
     if length < 0:
         return None, pos
     end = pos + length
-    return str(buf[pos:end], "utf-8"), end
+    try:
+        return str(buf[pos:end], "utf-8"), end
+    except UnicodeDecodeError:
+        return _with_replacements(buf[pos:end]), end
 
 
 def read_compact_string(buf: Buffer, pos: int) -> tuple[str, int]:
@@ -125,7 +136,10 @@ def read_nullable_string(buf: Buffer, pos: int) -> tuple[str | None, int]:
     end = pos + length
     if end > len(buf):
         raise DecodeError(f"string of {length} bytes where {len(buf) - pos} are left")
-    return str(buf[pos:end], "utf-8"), end
+    try:
+        return str(buf[pos:end], "utf-8"), end
+    except UnicodeDecodeError:
+        return _with_replacements(buf[pos:end]), end
 
 
 def read_string(buf: Buffer, pos: int) -> tuple[str, int]:

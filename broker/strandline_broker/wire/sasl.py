@@ -43,7 +43,7 @@ def decode_sasl_handshake(frame: memoryview, body_offset: int) -> str:
     """Return the mechanism that the client requests, for any version. Raises DecodeError."""
     try:
         return read_string(frame, body_offset)[0]
-    except (struct.error, IndexError, UnicodeDecodeError):
+    except (struct.error, IndexError):
         raise DecodeError("malformed SaslHandshake request") from None
 
 

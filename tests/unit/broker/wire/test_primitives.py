@@ -93,3 +93,10 @@ def test_strings_beyond_the_format_are_our_bug() -> None:
 
 def test_the_correlation_id_of_a_cached_frame_is_replaced() -> None:
     assert p.with_correlation_id(b"\0\0\0\x06\1\2\3\4ab", -2) == b"\0\0\0\x06\xff\xff\xff\xfeab"
+
+
+def test_invalid_utf8_is_replaced_while_the_string_still_fits() -> None:
+    assert p.read_string(b"\0\4caf\xe9", 0) == ("caf\ufffd", 6)
+    assert p.read_compact_string(b"\5caf\xe9", 0) == ("caf\ufffd", 5)
+    with pytest.raises(DecodeError, match="not UTF-8"):
+        p.read_string(b"\x40\0" + b"\xe9" * 0x4000, 0)

@@ -70,5 +70,5 @@ def test_bad_bytes_raise_nothing_but_decode_errors(data: bytes, version: int) ->
 
 def test_errors_do_not_quote_what_was_sent() -> None:
     with pytest.raises(DecodeError, match="malformed SaslHandshake request") as refused:
-        decode_sasl_handshake(memoryview(b"\0\x07geheim\xff"), 0)
+        decode_sasl_handshake(memoryview(b"g"), 0)
     assert refused.value.__suppress_context__
