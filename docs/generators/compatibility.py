@@ -70,10 +70,11 @@ def read_handlers(folder: Path = HANDLERS) -> list[Handler]:
 
 
 def _paragraph(docstring: str, start: str) -> str:
-    """Return the text after `start` in the paragraph that begins with it, or an empty string."""
+    """Return the text after `start` in the paragraph that begins with it, or an empty string. It may end with a list."""
     for paragraph in docstring.split("\n\n"):
         if paragraph.startswith(start):
-            return " ".join(paragraph.removeprefix(start).split())
+            text, *items = (" ".join(part.split()) for part in paragraph.removeprefix(start).split("\n- "))
+            return "\n- ".join([text + "\n", *items]) if items else text
     return ""
 
 
@@ -97,7 +98,11 @@ def compatibility_page(handlers: Iterable[Handler]) -> str:
 def differences_page(handlers: Iterable[Handler]) -> str:
     """Return the known differences from Kafka, by API."""
     blocks = [
-        "This page lists the known differences from Apache Kafka 4.2 for each [supported API](compatibility.md)."
+        (
+            "This page lists the known differences from Apache Kafka 4.2 for each [supported API](compatibility.md). "
+            "A [differential test](../testing.md) of Produce, Fetch, ListOffsets, OffsetCommit and topic settings permits "
+            "only the differences in the bulleted lists."
+        )
     ]
     for handler in handlers:
         text = handler.differences or "none known."

@@ -41,6 +41,7 @@ from strandline_broker.wire.batch import (
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
+    crc_ok,
     read_header,
     set_crc,
     set_max_timestamp_and_crc,
@@ -62,6 +63,7 @@ _ATTRIBUTES = struct.Struct(">h")
 _LENGTH = struct.Struct(">i")
 _MAX_RECORD_ERRORS = 10_000
 """Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
+_MAX_UNREAD_ERRORS = 8
 
 _MAX_INLINE_CONVERSION_BYTES = 128 << 10
 _MAX_INLINE_GZIP_BYTES = 256 << 10
@@ -109,12 +111,8 @@ def validate_client_batch(
         raise invalid_record(f"{size} bytes are too short for a record batch")
     header = _unpack_header(batch)
     base_offset, length, _, magic, crc, attributes, last_delta, _, _, producer_id, _, sequence, count = header
-    if magic != MAGIC:
-        raise invalid_record(f"magic {magic}: only record batch format v2 is supported")
-    if length + LOG_OVERHEAD != size:
-        if HEADER_SIZE <= length + LOG_OVERHEAD < size:
-            raise invalid_record("exactly one record batch per partition is allowed")
-        raise invalid_record(f"the batch header claims {length + LOG_OVERHEAD} bytes, but {size} were sent")
+    if magic != MAGIC or length + LOG_OVERHEAD != size:
+        raise _framing_error(batch, length, magic)
     if base_offset != 0:
         raise invalid_record(f"the base offset of a produced batch must be 0, not {base_offset}")
     if size > config.max_message_bytes:
@@ -148,6 +146,18 @@ def validate_client_batch(
     if len(batch) > config.segment_bytes:
         raise _too_large(ErrorCode.RECORD_LIST_TOO_LARGE, len(batch), "segment.bytes", config.segment_bytes)
     return batch, header
+
+
+def _framing_error(data: memoryview, length: int, magic: int) -> KafkaError:
+    """Return Kafka's error for data that is not exactly one batch of format v2."""
+    size = length + LOG_OVERHEAD
+    if magic != MAGIC:
+        code = ErrorCode.INVALID_RECORD if 0 <= magic < MAGIC else ErrorCode.CORRUPT_MESSAGE
+        return KafkaError(code, f"magic {magic}: only record batch format v2 is supported")
+    if HEADER_SIZE <= size < len(data) and crc_ok(data[:size]):
+        return invalid_record("exactly one record batch per partition is allowed")
+    code = ErrorCode.INVALID_RECORD if size > len(data) else ErrorCode.CORRUPT_MESSAGE
+    return KafkaError(code, f"the batch header claims {size} bytes, but {len(data)} were sent")
 
 
 def _check_producer(producer_id: int, sequence: int, attributes: int) -> None:
@@ -237,7 +247,7 @@ def _check_and_correct(
     codec = attributes & COMPRESSION_MASK
     target_codec = None if config.codec == codec else config.codec
     if attributes & LOG_APPEND_TIME_FLAG:
-        _check_claimed_append_time(max_timestamp, config, now_ms)
+        _check_claimed_append_time(max_timestamp, count, config, now_ms)
     max_headers = INLINE_RECORDS
     if pause is not None:
         max_headers = config.max_batch_records if config.restricts_records else LONG_MAX
@@ -280,14 +290,17 @@ def _record_too_large(config: LogConfig) -> KafkaError:
     )
 
 
-def _check_claimed_append_time(timestamp: int, config: LogConfig, now_ms: int) -> None:
+def _check_claimed_append_time(timestamp: int, count: int, config: LogConfig, now_ms: int) -> None:
     """Check a batch whose producer set the LogAppendTime flag. Kafka clears the flag if the time is a valid CreateTime."""
+    problem = _timestamp_problem(timestamp, config, now_ms)
     if config.log_append_time or timestamp == NO_TIMESTAMP:
-        raise KafkaError(
-            ErrorCode.INVALID_TIMESTAMP, "a producer may not set the timestamp type to LogAppendTime"
+        problem = "a producer may not set the timestamp type to LogAppendTime"
+    if problem:
+        # The header's count is not validated yet, so it must not produce a large response.
+        record_errors = tuple(
+            (index, problem) for index in range(count if count <= _MAX_UNREAD_ERRORS else 0)
         )
-    if problem := _timestamp_problem(timestamp, config, now_ms):
-        raise KafkaError(ErrorCode.INVALID_TIMESTAMP, problem)
+        raise KafkaError(ErrorCode.INVALID_TIMESTAMP, problem, record_errors)
 
 
 def _timestamp_problem(timestamp: int, config: LogConfig, now_ms: int) -> str | None:

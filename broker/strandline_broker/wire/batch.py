@@ -53,6 +53,7 @@ LOG_APPEND_TIME_FLAG: Final = 0x08
 TRANSACTIONAL_FLAG: Final = 0x10
 CONTROL_FLAG: Final = 0x20
 DELETE_HORIZON_FLAG: Final = 0x40
+_DEFINED_ATTRIBUTES: Final = 0x7F
 NO_TIMESTAMP: Final = -1
 NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
@@ -135,6 +136,14 @@ class BatchHeader(NamedTuple):
         return self.attributes & CONTROL_FLAG != 0
 
     @property
+    def lacks_max_timestamp(self) -> bool:
+        """Whether `max_timestamp` is missing, or is older than the first record."""
+        base_is_first = not self.attributes & (LOG_APPEND_TIME_FLAG | DELETE_HORIZON_FLAG)
+        return self.record_count > 0 and self.max_timestamp < max(
+            self.base_timestamp if base_is_first else 0, 0
+        )
+
+    @property
     def has_delete_horizon(self) -> bool:
         """Whether `base_timestamp` is the time at which the cleaner may drop tombstones (KIP-534)."""
         return self.attributes & DELETE_HORIZON_FLAG != 0
@@ -192,6 +201,7 @@ def set_max_timestamp_and_crc(
     With `message.timestamp.type=LogAppendTime`, consumers apply this timestamp to every record of the batch.
     """
     (attributes,) = _INT16.unpack_from(batch, ATTRIBUTES_OFFSET)
+    attributes &= _DEFINED_ATTRIBUTES  # as in Kafka
     if log_append_time:
         attributes |= LOG_APPEND_TIME_FLAG
     else:

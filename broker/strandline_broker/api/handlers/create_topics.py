@@ -1,10 +1,13 @@
 """CreateTopics (key 19), versions 2-7.
 
 Differences from Kafka: the response is sent when the partitions have leaders, or when the operator rejects the Topic. The
-replication factor must not exceed the number of live brokers, and `min.insync.replicas` must not exceed the replication
-factor. POLICY_VIOLATION is returned under `Cluster.spec.kafkaAdmin: None`, and for exceeding the cluster's partition limit.
-A manual assignment is stored as an annotation of the Topic, and must not name brokers that are being removed, cordoned or
-drained (INVALID_REPLICA_ASSIGNMENT).
+replication factor must not exceed the number of live brokers. POLICY_VIOLATION is returned under
+`Cluster.spec.kafkaAdmin: None`, and for exceeding the cluster's partition limit. A manual assignment is stored as an
+annotation of the Topic, and must not name brokers that are being removed, cordoned or drained (INVALID_REPLICA_ASSIGNMENT).
+- `min.insync.replicas` must not exceed the replication factor, because no write with `acks=all` could succeed.
+- Times and sizes may have units, such as `retention.ms=7d`, as they may in a Topic.
+- Values are returned in their canonical form, such as `false` for `FALSE`, because that is what brokers apply.
+- `remote.storage.enable=true` needs no broker setting, because a Cluster with a bucket always supports tiering.
 
 Version notes: v4 default partition count and replication factor (-1), v5 returns the configuration, v6
 THROTTLING_QUOTA_EXCEEDED (KIP-599), v7 returns the topic id.

@@ -5,6 +5,8 @@ the leader for records that are only in the bucket. For an offset beyond its log
 NOT_LEADER_OR_FOLLOWER; Kafka returns OFFSET_OUT_OF_RANGE, which makes a client with stale metadata reset its position.
 Partitions with local records do not wait for partitions that are read from the bucket. A batch that exceeds ten seconds of
 a client's quota is served, and the client is throttled afterwards; Kafka withholds it forever.
+- A response may end up to one index interval before its size limit, because the index finds that end without a scan.
+- A negative size limit counts as 0, so the consumer makes progress. Kafka fails with UNKNOWN_SERVER_ERROR.
 
 Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-392), v12 flexible, diverging epochs
 (KIP-595), v13 topic ids (KIP-516), v15 ReplicaState (KIP-903), v16 node endpoints (KIP-951), v17-18 replica fields.
@@ -508,7 +510,7 @@ class FetchHandler:
                 if end is not None and end < partition.log.start_offset:
                     return _below(read.data, end), aborted
                 return read.data, aborted if committed else None
-        elif left > 0:
+        elif left > 0 or is_first:
             max_bytes = left if left < target.max_bytes else target.max_bytes
             found = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
             if found is not None:

@@ -4,6 +4,15 @@ Differences from Kafka: a batch that decompresses beyond the broker's limit is a
 settings need its records. No client may write to internal topics; Kafka allows the client id `__admin_client`.
 A request for a partition that this broker is about to lead waits until it does. A topic that follows a mirror's source
 is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
+`max.decompressed.message.bytes` applies only here, so lowering it cannot stop compaction or lookups. If a producer sets
+the LogAppendTime flag, the largest timestamp still comes from the records; Kafka keeps the one in the header.
+- An unreadable batch gets INVALID_RECORD or UNSUPPORTED_COMPRESSION_TYPE where Kafka fails with UNKNOWN_SERVER_ERROR,
+  because the fault is the producer's.
+- Wrong offset deltas are rejected in every codec, because consumers would skip or repeat records.
+- A wrong record size is also rejected in a compressed batch, because consumers cannot read past it.
+- A varint with more bits than its type is rejected, because clients would read different numbers.
+- Bytes after the batch are rejected, because they may be records. Kafka drops them.
+- Recompression accepts negative timestamps and producer ids, as other topics do. Kafka fails with UNKNOWN_SERVER_ERROR.
 
 Version notes: v10 adds the current leader to errors (KIP-951); v11 TRANSACTION_ABORTABLE; from v12 the broker, not the
 client, adds partitions to transactions (KIP-890); v13 names topics by id only.

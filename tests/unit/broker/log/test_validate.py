@@ -74,12 +74,14 @@ def test_exactly_one_whole_batch() -> None:
     assert refused(batch[:-1]) is ErrorCode.INVALID_RECORD
     assert refused(bytearray(60)) is ErrorCode.INVALID_RECORD
     assert refused(bytearray()) is ErrorCode.INVALID_RECORD
-    assert refused(patched(8, ">i", -1)) is ErrorCode.INVALID_RECORD
+    assert refused(patched(8, ">i", -1)) is ErrorCode.CORRUPT_MESSAGE
 
 
 @pytest.mark.parametrize("magic", [0, 1, 3, -1])
 def test_only_format_v2(magic: int) -> None:
-    assert refused(patched(16, ">b", magic)) is ErrorCode.INVALID_RECORD
+    assert refused(patched(16, ">b", magic)) is (
+        ErrorCode.INVALID_RECORD if magic in (0, 1) else ErrorCode.CORRUPT_MESSAGE
+    )
 
 
 def test_base_offset_must_be_zero() -> None:
