@@ -29,6 +29,11 @@ MAX_EPOCH = (1 << 31) - 1
 MAX_SEQUENCE = (1 << 31) - 1
 MAX_PARTITION = (1 << 31) - 1
 
+_TIMED_UUID_VERSION = 7
+_UUID_TIME_SHIFT = 80
+_MAX_UUID_TIME_MS = (1 << 48) - 1
+_UUID_VERSION_AND_VARIANT = UUID("00000000-0000-7000-8000-000000000000").int
+_UUID_RANDOM_BITS = UUID("00000000-0000-0fff-3fff-ffffffffffff").int
 _UUID = "[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _TOPIC = "[a-zA-Z0-9._-]{1,249}"
 _PARTITION = "0|[1-9][0-9]{0,9}"
@@ -65,6 +70,19 @@ class SegmentName(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.base_offset:020}-{self.leader_epoch:010}-{self.object_id}.seg"
+
+    @property
+    def newest_ms(self) -> int | None:
+        """The time from which the object ages, or None if `with_newest_ms` did not create its name."""
+        return (
+            self.object_id.int >> _UUID_TIME_SHIFT if self.object_id.version == _TIMED_UUID_VERSION else None
+        )
+
+    def with_newest_ms(self, newest_ms: int) -> SegmentName:
+        """Return the name with a version 7 UUID (RFC 9562), which has this time and 74 of the id's random bits."""
+        time_bits = min(max(newest_ms, 0), _MAX_UUID_TIME_MS) << _UUID_TIME_SHIFT
+        random_bits = self.object_id.int & _UUID_RANDOM_BITS
+        return self._replace(object_id=UUID(int=time_bits | _UUID_VERSION_AND_VARIANT | random_bits))
 
 
 class PageName(NamedTuple):

@@ -24,7 +24,7 @@ Source: Kafka `RemoteLogManager.RLMExpirationTask`, KIP-405.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -486,11 +486,17 @@ class RemotePlan(NamedTuple):
     needs_page: PageRef | None = None
 
 
-def remote_retention(manifest: Manifest, local_only_bytes: int, now_ms: int, policy: Policy) -> RemotePlan:
+def remote_retention(
+    manifest: Manifest,
+    local_only_bytes: int,
+    now_ms: int,
+    policy: Policy,
+    newest_ms: Callable[[Part], int] = lambda part: part.max_timestamp,
+) -> RemotePlan:
     """Decide which parts of a manifest have expired.
 
     `local_only_bytes` is the size of the local log after the manifest's end offset. It counts toward the size limit, but
-    this function never expires it.
+    this function never expires it. `newest_ms` returns the time from which a part ages, or -1 if it is unknown.
     """
     log_start = manifest.log_start
     parts = [part for part in manifest.parts if part.end_offset > log_start]
@@ -499,7 +505,7 @@ def remote_retention(manifest: Manifest, local_only_bytes: int, now_ms: int, pol
         excess = sum(part.size for part in parts) + local_only_bytes - policy.retention_bytes
     for part in parts:
         too_much = policy.retention_bytes >= 0 and excess >= part.size
-        if not too_much and not _is_old(part, now_ms, policy.retention_ms):
+        if not too_much and not _is_old(newest_ms(part), now_ms, policy.retention_ms):
             is_first = part is manifest.parts[0]
             if isinstance(part, PageRef) and is_first and (excess > 0 or policy.retention_ms >= 0):
                 return RemotePlan(log_start, part)
@@ -509,7 +515,7 @@ def remote_retention(manifest: Manifest, local_only_bytes: int, now_ms: int, pol
     return RemotePlan(log_start)
 
 
-def _is_old(part: Part, now_ms: int, retention_ms: int) -> bool:
-    if retention_ms < 0 or part.max_timestamp == NO_TIMESTAMP:
+def _is_old(newest_ms: int, now_ms: int, retention_ms: int) -> bool:
+    if retention_ms < 0 or newest_ms == NO_TIMESTAMP:
         return False
-    return now_ms - part.max_timestamp > retention_ms
+    return now_ms - newest_ms > retention_ms

@@ -66,6 +66,7 @@ from strandline_broker.log.cleaner_worker import (
     group_sources,
 )
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.segment import Segment
 from strandline_broker.log.swap import SegmentSwap, Work, drive, remove_files
@@ -448,15 +449,16 @@ class Candidate:
 
 
 def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: int) -> Candidate:
-    """Compute the cleanable range of a log. Raises DiskError, CorruptBatch."""
+    """Compute the cleanable range of a log, and start reading unknown times. Raises DiskError, CorruptBatch."""
     config = log.config
     first_dirty = first_dirty_offset(log, cleaned_offset)
     limit = min(stable_offset, log.recovery_point, log.active.base_offset)
     first_index = log.segment_of(first_dirty)
     dirty = log.segments[first_index:-1]
     if config.min_compaction_lag_ms > 0:
-        lag_cutoff_ms = now_ms - config.min_compaction_lag_ms
-        limit = min(limit, next((s.base_offset for s in dirty if s.max_timestamp > lag_cutoff_ms), limit))
+        lag_cutoff_ms = now_ms - config.min_compaction_lag_ms + 1
+        read_hidden_times(log, dirty, lag_cutoff_ms, now_ms)
+        limit = min(limit, next((s.base_offset for s in dirty if not is_older(s, lag_cutoff_ms)), limit))
     upper = log.segments[log.segment_of(limit)].base_offset
     return Candidate(
         log,

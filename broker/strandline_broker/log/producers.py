@@ -452,6 +452,9 @@ class ProducerState:
     def expire(self, now_ms: int) -> int:
         """Remove producers that were idle for `expiration_ms` and have no open transaction. Return their number."""
         limit = now_ms - self.expiration_ms
+        for entry in [entry for entry in self._entries.values() if entry.last_timestamp < 0]:
+            # The last batch has no timestamp, so the idle time counts from this check.
+            self._entries[entry.producer_id] = entry._replace(last_timestamp=now_ms)
         expired = [
             entry.producer_id
             for entry in self._entries.values()

@@ -1,8 +1,8 @@
 """Retention: deletes segments that are too old, exceed the size limit or lie below the log start.
 
 Segments are deleted oldest first and without gaps, and never at or above the high watermark. The active segment is deleted
-only if all its records are obsolete, and a new one is rolled first. A segment without timestamps ages from the time it was
-created or opened, whereas Kafka uses the file's modification time.
+only if all its records are obsolete, and a new one is rolled first. A segment whose age is unknown does not expire until
+`log.record_times` has read it.
 
 **Tiered logs** delete only local segments that are in the bucket. They use `local.retention.ms` and
 `local.retention.bytes`, even if `cleanup.policy` is empty. The log start across both tiers is decided elsewhere, and
@@ -32,6 +32,8 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.record_times import is_older, read_hidden_times
+from strandline_broker.wire.batch import NO_TIMESTAMP
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -51,6 +53,8 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
     """
     if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
         return 0
+    if log.tier is None and log.config.delete and log.config.retention_ms >= 0:
+        read_hidden_times(log, log.segments, now_ms - delay_ms - log.config.retention_ms, now_ms)
     count = _checked_segments(log, obsolete_segments(log, now_ms - delay_ms, high_watermark))
     if count == 0:
         return 0
@@ -82,7 +86,7 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
         below_start = not is_last and end <= log.start_offset
         over_size_limit = excess >= 0 and excess - segment.size >= 0
         if not (
-            below_start or over_size_limit or (by_time and now_ms - _ages_from(log, index) > retention_ms)
+            below_start or over_size_limit or (by_time and _has_expired(log, index, now_ms - retention_ms))
         ):
             break
         excess -= segment.size
@@ -104,6 +108,14 @@ def _checked_segments(log: Log, count: int) -> int:
         return count
     tier.wanted_check = end
     return min(count, log.segment_of(max(checked if checked >= removed_below else 0, tier.log_start)))
+
+
+def _has_expired(log: Log, index: int, cutoff_ms: int) -> bool:
+    segment = log.segments[index]
+    # No record is lost with the local copy of a tiered segment, or with a segment that has only empty batches.
+    if log.tier is not None or segment.newest_timestamp == NO_TIMESTAMP:
+        return _ages_from(log, index) < cutoff_ms
+    return is_older(segment, cutoff_ms)
 
 
 def _ages_from(log: Log, index: int) -> int:

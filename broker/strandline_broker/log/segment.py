@@ -51,7 +51,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.scan import CorruptBatch, check_header, iter_headers
 from strandline_broker.log.transactions import TransactionIndex
 from strandline_broker.seams.disk import DiskError, FileSlice
-from strandline_broker.wire.batch import HEADER_SIZE, BatchHeader, crc_ok, read_header
+from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, HEADER_SIZE, BatchHeader, crc_ok, read_header
 
 if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
@@ -64,6 +64,7 @@ NO_TIMESTAMP = -1
 MAX_RELATIVE_OFFSET = (1 << 31) - 1
 MAX_POSITION = (1 << 31) - 1
 MAX_OFFSET = (1 << 63) - 1
+_unpack_timestamp = struct.Struct(">q").unpack_from
 _MAX_MARKS = 256
 _MAX_HINTS = 128
 MAX_SHARED_READ_BYTES = 4096
@@ -90,6 +91,27 @@ def _stagger(directory: str) -> float:
     name = directory.rpartition("/")[2]
     topic, partition = parse_log_directory(name) or (name, 0)
     return (zlib.crc32(topic.encode()) / (1 << 32) + partition * _GOLDEN_RATIO) % 1
+
+
+class HiddenTime:
+    """The newest record time that a segment's batch headers do not show (`log.record_times`)."""
+
+    __slots__ = ("is_queued", "known_bytes", "newest_ms")
+
+    _lock = threading.Lock()
+
+    def __init__(self) -> None:
+        self.known_bytes = 0
+        self.newest_ms = NO_TIMESTAMP
+        """The hidden time of the segment's first `known_bytes`, or -1 if they hide none."""
+        self.is_queued = False
+        """Whether a thread is about to read the segment."""
+
+    def learn(self, known_bytes: int, newest_ms: int) -> None:
+        """Add what a thread has read. The time changes first, because the event loop reads without the lock."""
+        with self._lock:
+            self.newest_ms = max(self.newest_ms, newest_ms)
+            self.known_bytes = max(self.known_bytes, known_bytes)
 
 
 class Segment:
@@ -123,6 +145,7 @@ class Segment:
         "damage",
         "directory",
         "first_timestamp",
+        "hidden_time",
         "hints",
         "marks",
         "max_next_offset",
@@ -186,6 +209,8 @@ class Segment:
         self.first_timestamp: int | None = None
         self._max_timestamp: int | None = None
         self._max_timestamp_offset = NO_TIMESTAMP
+        self.hidden_time = HiddenTime()
+        """Replaced when stored batches change, so that a thread's outdated result is dropped."""
         self.marks: dict[int, int] = {}
         self.hints: dict[int, int] = {}
         self.shared_read: tuple[int, int, FileSlice] | None = None
@@ -452,8 +477,14 @@ class Segment:
         return self._max_timestamp_offset if self.max_timestamp >= 0 else self.base_offset
 
     @property
+    def newest_timestamp(self) -> int | None:
+        """The time from which the records age, -1 without records, or None until `log.record_times` has read it."""
+        hidden = self.hidden_time
+        return max(self.max_timestamp, hidden.newest_ms) if hidden.known_bytes >= self.size else None
+
+    @property
     def age_timestamp(self) -> int:
-        """The timestamp that retention uses: the largest one, or else the time the segment was created or opened."""
+        """The time from which a local copy ages: the largest timestamp, or else when the segment was created or opened."""
         timestamp = self.max_timestamp
         return timestamp if timestamp >= 0 else self.created_ms
 
@@ -549,7 +580,14 @@ class Segment:
         max_timestamp = self.max_timestamp
         since = self.bytes_since_index
         last = self.next_offset - 1
-        for _, _, last, timestamp, size in batches:
+        is_time_known = self.hidden_time.known_bytes == position
+        for data, _, last, timestamp, size in batches:
+            # The first condition rules out nearly all batches without decoding their headers.
+            if (
+                not 0 <= _unpack_timestamp(data, BASE_TIMESTAMP_OFFSET)[0] <= timestamp
+                and read_header(data).lacks_max_timestamp
+            ):
+                is_time_known = False
             if timestamp > max_timestamp:
                 self._max_timestamp = max_timestamp = timestamp
                 self._max_timestamp_offset = last
@@ -562,6 +600,8 @@ class Segment:
                 since = 0
             since += size
             position += size
+        if is_time_known:
+            self.hidden_time.known_bytes = position
         self.bytes_since_index = since
         self.size = position
         self.next_offset = last + 1
@@ -646,6 +686,7 @@ class Segment:
         self._changes.add(partial(self.file.truncate, position))
         self._forget_allocation()
         self.size = position
+        self.hidden_time = HiddenTime()
         self.damage = tuple(damaged for damaged in self.damage if damaged.start < position)
         self.next_offset = min(self.next_offset, offset)
         offsets.truncate_to(offset)
@@ -688,6 +729,7 @@ class Segment:
         def done() -> None:
             self.damage = tuple(other for other in self.damage if other != damaged)
             self.patch_count += 1
+            self.hidden_time = HiddenTime()
             self.first_timestamp = self.shared_read = None
             self.hints.clear()
 

@@ -56,6 +56,10 @@ class File(ReadableFile, Protocol):
         """Return the current length in bytes."""
         ...
 
+    def modified_ms(self) -> int:
+        """Return the wall-clock time of the last write, or a later time."""
+        ...
+
     def append(self, buffers: Sequence[Buffer]) -> int:
         """Append all `buffers`, with one system call if possible, and return the number of bytes written.
 

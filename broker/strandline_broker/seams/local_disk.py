@@ -88,6 +88,13 @@ class LocalFile:
         """Return the current length in bytes."""
         return self._size
 
+    def modified_ms(self) -> int:
+        """Return the wall-clock time of the last write."""
+        try:
+            return os.fstat(self._fd).st_mtime_ns // 1_000_000
+        except OSError as error:
+            raise _disk_error(error, self.path) from error
+
     def append(self, buffers: Sequence[Buffer]) -> int:
         """Write `buffers` at the end; see `disk.File.append`."""
         start = self._size

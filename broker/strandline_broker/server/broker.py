@@ -48,6 +48,7 @@ from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Work
 from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
+from strandline_broker.log.record_times import has_unread_times, is_reading_times
 from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
 from strandline_broker.problems import Kind
@@ -132,6 +133,8 @@ logger = logging.getLogger(__name__)
 EXPIRY_INTERVAL_S: Final = 0.25
 """Interval between checks for timed-out requests."""
 _PRODUCERS_INTERVAL_S: Final = 5.0
+_READ_POLLS = 20
+_READ_POLL_S = 0.5
 _LOGS_PER_SWEEP: Final = 16
 _SYNC_PAUSE_S: Final = 0.05
 
@@ -933,7 +936,17 @@ class Upkeep:
         self._logs.evict_excess_producers()
 
     async def _sweep(self) -> None:
-        logs = tuple(self._logs)
+        logs = list(self._logs)
+        unread = [log for log in logs if log.tier is None and log.config.delete and has_unread_times(log)]
+        await self._sweep_logs(logs)
+        # A segment expires only after a thread has read its times. That should not take another check interval.
+        for _ in range(_READ_POLLS):
+            if not any(map(is_reading_times, unread)):
+                break
+            await asyncio.sleep(_READ_POLL_S)
+        await self._sweep_logs(unread)
+
+    async def _sweep_logs(self, logs: list[Log]) -> None:
         for start in range(0, len(logs), _LOGS_PER_SWEEP):
             group = logs[start : start + _LOGS_PER_SWEEP]
             unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, group)

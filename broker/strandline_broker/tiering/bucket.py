@@ -22,6 +22,7 @@ from uuid import UUID
 
 from strandline_broker.config.broker import DIRECTORY_PREFIX
 from strandline_broker.errors import IdentityError, KafkaError
+from strandline_broker.log.record_times import read_hidden_times
 from strandline_broker.problems import Problems
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
@@ -34,6 +35,7 @@ from strandline_broker.tiering.gate import BucketGate
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
+from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_cluster.model import ANNOTATION_ACCEPT
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_tiered.chunk_cache import DiskCache
@@ -497,18 +499,22 @@ class Tiering:
             or not self.store.ownership.may_delete_records
         ):
             return
-        config, tier = partition.log.config, partition.tier
-        if not config.delete or tier is None:
+        config, tier, remote = partition.log.config, partition.tier, archiver.remote
+        if not config.delete or tier is None or remote is None:
             return
+        now_ms = self._retention_time_ms(config.retention_ms)
+        cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP
         if config.compact and tier.is_fully_local:
-            now_ms = self._retention_time_ms(config.retention_ms)
+            read_hidden_times(partition.log, partition.log.segments, cutoff_ms, self._clock.now_ms())
             log_start = expired_below(partition.log, partition.high_watermark, now_ms)
             if log_start > manifest.log_start:
                 tier.request_log_start(log_start)
             return
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
         pending_bytes = bytes_from(partition.log, manifest.end_offset)
-        plan = remote_retention(manifest, pending_bytes, self._retention_time_ms(config.retention_ms), policy)
+        if remote.times.needs_reading(remote.manifest, cutoff_ms):
+            archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
+        plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
         if plan.log_start > manifest.log_start:
             tier.request_log_start(plan.log_start)
         if plan.needs_page is not None:

@@ -30,6 +30,7 @@ from strandline_broker.replica.remote import (
     RemoteUnavailable,
     TailState,
 )
+from strandline_broker.tiering.object_times import ObjectTimes
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, read_header
 from strandline_tiered.chunk_cache import MAX_PENDING
 from strandline_tiered.envelope import FormatError
@@ -159,6 +160,7 @@ class BucketLog:
         self._keys = keys
         self.manifest = manifest
         """The leader's newest manifest. The archiver replaces it after each write."""
+        self.times = ObjectTimes(manifest)
         self.losses: tuple[Loss, ...] = ()
         """The known lost ranges. The archiver sets them."""
         self.on_gone: Callable[[], None] | None = None
@@ -310,7 +312,7 @@ class BucketLog:
             part = self.manifest.find_timestamp(timestamp, floor)
             if part is None or part.start_offset >= end:
                 return None
-            for entry in await self._expand(part):
+            for entry in await self.entries_of(part):
                 if entry.end_offset > floor and entry.max_timestamp >= timestamp:
                     found = await self._first_at(entry, timestamp, floor)
                     if found is not None:
@@ -328,7 +330,7 @@ class BucketLog:
         for part in sorted(parts, key=lambda part: (-part.max_timestamp, part.start_offset)):
             if part.max_timestamp < 0 or (best is not None and not _may_be_later(part, best)):
                 break
-            for entry in await self._expand(part):
+            for entry in await self.entries_of(part):
                 if entry.end_offset > floor and entry.start_offset < end and _may_be_later(entry, best):
                     found = await self._latest(entry, floor, end)
                     if found is not None and (
@@ -337,7 +339,14 @@ class BucketLog:
                         best = found
         return best
 
-    async def _expand(self, part: Entry | PageRef) -> tuple[Entry, ...]:
+    async def batches_of(self, entry: Entry) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
+        """Yield the batches of an entry with their headers. Raises RemoteError."""
+        with self._errors(entry.end_offset - 1):
+            async for batch in self._batches(entry, entry.start_position):
+                yield batch
+
+    async def entries_of(self, part: Entry | PageRef) -> tuple[Entry, ...]:
+        """Return the entries of a page, or the entry itself. Raises RemoteError."""
         if isinstance(part, Entry):
             return (part,)
         with self._errors(part.end_offset - 1):

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.record_times import is_older
 from strandline_broker.log.scan import CorruptBatch
 from strandline_tiered.replacement import rewrite_starts, worthwhile_rewrite
 
@@ -60,7 +61,7 @@ def expired_below(log: Log, high_watermark: int, now_ms: int) -> int:
     ends = [*(segment.base_offset for segment in log.segments[1:]), log.end_offset]
     log_start = log.start_offset
     for segment, end in zip(log.segments, ends, strict=True):
-        is_old = 0 <= config.retention_ms < now_ms - segment.age_timestamp
+        is_old = config.retention_ms >= 0 and is_older(segment, now_ms - config.retention_ms)
         if end > high_watermark or not (end <= log_start or is_old or excess >= segment.size):
             break
         excess -= segment.size

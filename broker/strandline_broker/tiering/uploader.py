@@ -19,6 +19,7 @@ from strandline_broker.log.compaction_history import NO_SOURCE
 from strandline_broker.log.producers import CorruptSnapshot, ProducerState, note_batch, snapshot_path
 from strandline_broker.log.producers import decode as decode_snapshot
 from strandline_broker.log.producers import encode as encode_snapshot
+from strandline_broker.log.record_times import hidden_time_reader
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import encode_aborted
 from strandline_broker.log.verify import verify_segment
@@ -93,6 +94,7 @@ class SegmentUploader:
     ) -> None:
         """`pause` is `Threads.pause`."""
         self._pause = pause
+        self._clock = clock
         self.store = store
         self.store_checks = False
         """Whether the store confirmed the checksum of the last upload."""
@@ -222,17 +224,22 @@ class SegmentUploader:
         timestamps = segment.load_first_timestamp(), segment.max_timestamp
         info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
         known = self._recent_producers(partition)
+        read_hidden_time = hidden_time_reader(segment, self._clock.now_ms())
 
-        def prepare() -> SegmentObject:
+        def prepare() -> tuple[SegmentObject, int]:
             own_indexes = indexes
             if skipped_bytes or is_clipped:
                 offsets = range(base - segment.base_offset, end - segment.base_offset)
                 own_indexes = indexes_of(*indexes, offsets, range(skipped_bytes, end_position))
             producers = producers_at(log, segments, snapshots, end, known)
-            return build(info, content, Companions(*own_indexes, aborted, epochs, producers))
+            return build(
+                info, content, Companions(*own_indexes, aborted, epochs, producers)
+            ), read_hidden_time()
 
-        built = await loop.run_in_executor(self.executor, prepare)
-        name = SegmentName(base, leader_epoch, self.new_id())
+        built, hidden_ms = await loop.run_in_executor(self.executor, prepare)
+        name = SegmentName(base, leader_epoch, self.new_id()).with_newest_ms(
+            max(info.max_timestamp, hidden_ms)
+        )
         position = start_position - skipped_bytes
         entry = Entry(start, end, name, built.size, source.size, position, *timestamps, bool(aborted))
         await self._put(keys, entry, built)

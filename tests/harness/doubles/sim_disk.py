@@ -332,6 +332,10 @@ class SimFile:
         self._use("size")
         return self._size
 
+    def modified_ms(self) -> int:
+        """Return the latest possible time, because this disk has no clock."""
+        return (1 << 63) - 1
+
     def append(self, buffers: Sequence[Buffer]) -> int:
         """Append to the file. On a full disk, write as much as fits and then raise ENOSPC."""
         inode = self._use("append")

@@ -178,13 +178,6 @@ class TestRetention:
         assert log.segments[0].base_offset == third
         assert log.start_offset == third + 1
 
-    def test_segments_without_timestamps_age_from_their_making(self, open_log: OpenLog) -> None:
-        log = open_log(LogConfig(segment_bytes=400, retention_ms=1000))
-        for _ in range(8):
-            append(log, make_batch(1, size=50, timestamp=-1))
-        assert apply_retention(log, NOW_MS + 1000, 8) == 0
-        assert apply_retention(log, NOW_MS + 1001, 8) > 0
-
     def test_a_crash_cannot_bring_deleted_segments_back(self, open_log: OpenLog, disk: FailingDisk) -> None:
         log = open_log(LogConfig(segment_bytes=400, retention_ms=1000))
         fill(log, 20)

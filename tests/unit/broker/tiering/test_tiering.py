@@ -12,8 +12,9 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.log.batch_shapes import batch_at, raw_batch
 from tests.harness.replica.support import lead_alone
-from tests.harness.replica.tiered_support import KEYS, InlineThreads, LoopClock, led
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, Waiter, led
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.config.broker import load
@@ -23,6 +24,8 @@ from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.remote import RemoteCorrupt
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.bucket import Tiering
+from strandline_broker.tiering.bucket_log import BucketLog
+from strandline_broker.wire.produce import new_result
 from strandline_tiered.counting_store import RequestCounts
 from strandline_tiered.keys import OffsetsName, PartitionKeys, SegmentName
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
@@ -150,6 +153,41 @@ def test_retention_deletes_by_size_and_by_age() -> None:
         await asyncio.sleep(600)
         assert partition.log_start_offset == partition.log.end_offset
         assert world.bases() == []
+        await world.close()
+
+    run(test)
+
+
+@pytest.mark.parametrize("names_have_times", [True, False])
+def test_objects_expire_by_their_records_if_headers_lack_times(
+    monkeypatch: pytest.MonkeyPatch, *, names_have_times: bool
+) -> None:
+    if names_have_times:
+        monkeypatch.delattr(BucketLog, "batches_of")  # no object needs to be read
+    else:
+        monkeypatch.setattr(SegmentName, "with_newest_ms", lambda name, _: name)
+    old_ms = NOW_MS - 1_000_000
+    segments = [
+        [batch_at(old_ms)],
+        [batch_at(old_ms, max_timestamp=old_ms), batch_at(NOW_MS - 100_000)],
+        [raw_batch(b"noise", 1, old_ms, max_timestamp=-1)],
+    ]
+
+    async def test() -> None:
+        partition = led(0)
+        log = partition.log
+        log.config = LogConfig(retention_ms=200_000)
+        for batches in segments:
+            for batch in batches:
+                partition.stage(
+                    cast("Any", Waiter()), new_result(0), memoryview(batch), NOW_MS, checked=log.config
+                )
+                partition.commit()
+            log.roll(NOW_MS)
+        world = World(partition)
+        for log_start in (1, 3, 4):
+            await asyncio.sleep(90)
+            assert partition.log_start_offset == log_start
         await world.close()
 
     run(test)

@@ -1,0 +1,145 @@
+"""Finds the time from which a segment ages, although its batch headers may lack their largest timestamps.
+
+The leader corrects the header of every batch that it validates. Other batches stay as their producer wrote them: those that
+an earlier version stored, those that a mirror copies, and those that are too large to validate. The time index has only the
+headers' times, so it can show that a segment is new, but not that it is old.
+
+A segment is therefore old only if its *hidden time* is known and old too. That is the newest time in the batches for which
+`lacks_max_timestamp` is true. If such a batch is unreadable or has no timestamps, the file's modification time stands in,
+because it is no earlier than the append. Appends of other batches keep the hidden time known. After a restart, a thread
+reads a segment's headers once, when they say that it is old.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.inspection import pause
+from strandline_broker.log.scan import CorruptBatch, iter_headers
+from strandline_broker.seams.threads import sharing_gil
+from strandline_broker.wire.batch import NO_TIMESTAMP, crc_ok, scan_batch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.segment import HiddenTime, Segment
+    from strandline_broker.seams.disk import File
+    from strandline_broker.wire.batch import BatchHeader
+
+logger = logging.getLogger(__name__)
+
+_STEP_BYTES: Final = 16 << 20
+"""One job reads about this much, because the thread also deletes files."""
+RECORDS_WITHOUT_PAUSE: Final = 16
+
+
+def is_older(segment: Segment, cutoff_ms: int) -> bool:
+    """Return whether all records of a segment are known to be older than `cutoff_ms`. See `read_hidden_times`."""
+    newest_ms = segment.newest_timestamp
+    return newest_ms is not None and newest_ms < cutoff_ms
+
+
+def has_unread_times(log: Log) -> bool:
+    """Return whether the hidden time of any segment is unknown."""
+    return any(segment.hidden_time.known_bytes < segment.size for segment in log.segments)
+
+
+def is_reading_times(log: Log) -> bool:
+    """Return whether the work of `read_hidden_times` is unfinished."""
+    return not log.failed and any(segment.hidden_time.is_queued for segment in log.segments)
+
+
+def read_hidden_times(log: Log, segments: Iterable[Segment], cutoff_ms: int, now_ms: int) -> None:
+    """Start reading what `is_older` needs, up to the first segment that is not older. A later check sees the results."""
+    unread: list[tuple[Segment, HiddenTime, int]] = []
+    for segment in segments:
+        hidden = segment.hidden_time
+        if hidden.is_queued:
+            return
+        if max(segment.max_timestamp, hidden.newest_ms) >= cutoff_ms:
+            break
+        if hidden.known_bytes < segment.size:
+            unread.append((segment, hidden, segment.size))
+    if not unread:
+        return
+
+    def steps() -> Iterator[int]:
+        try:
+            for segment, hidden, size in unread:
+                with closing(segment.disk.open(segment.path)) as file:
+                    yield from _read(file, hidden, size, now_ms)
+                if hidden.newest_ms >= cutoff_ms:
+                    break
+        except FileNotFoundError:
+            pass  # the segment was deleted or is being renamed, and the next check starts again
+        except OSError as error:
+            logger.warning(
+                "%s: records are kept, because their times cannot be read: %s", log.directory, error
+            )
+        finally:
+            for _, hidden, _ in unread:
+                hidden.is_queued = False
+
+    for _, hidden, _ in unread:
+        hidden.is_queued = True
+    log.in_background(partial(_run_step, log, steps()))
+
+
+def _run_step(log: Log, steps: Iterator[int]) -> None:
+    read_bytes = 0
+    while not log.failed and (size := next(steps, None)) is not None:
+        read_bytes += size
+        if read_bytes >= _STEP_BYTES:
+            log.in_background(partial(_run_step, log, steps))
+            return
+
+
+def hidden_time_reader(segment: Segment, now_ms: int) -> Callable[[], int]:
+    """Return a blocking function that returns the segment's hidden time, or -1 if it has none. Both raise OSError."""
+    hidden = segment.hidden_time
+    steps = _read(segment.file, hidden, segment.size, now_ms)
+
+    def read() -> int:
+        for _ in steps:
+            pass
+        return hidden.newest_ms
+
+    return read
+
+
+def _read(file: File, hidden: HiddenTime, size: int, now_ms: int) -> Iterator[int]:
+    """Make the hidden time of the first `size` bytes known. Yield the size of each batch. Blocks."""
+    newest_ms, has_unknown_time = NO_TIMESTAMP, False
+    try:
+        for position, header in sharing_gil(iter_headers(file, hidden.known_bytes, size)):
+            if header.lacks_max_timestamp:
+                batch_ms = newest_record_ms(header, file.pread(header.size, position))
+                newest_ms = max(newest_ms, batch_ms)
+                has_unknown_time |= batch_ms < 0
+            yield header.size
+    except (CorruptBatch, OSError) as error:
+        logger.warning("%s ages from its modification time, because it cannot be read: %s", file.path, error)
+        has_unknown_time = True
+    if has_unknown_time:
+        newest_ms = max(newest_ms, min(file.modified_ms(), now_ms))
+    hidden.learn(size, newest_ms)
+
+
+def newest_record_ms(header: BatchHeader, batch: bytes | memoryview) -> int:
+    """Return the largest timestamp of a batch's records, or a negative number if it is unknown."""
+    if not crc_ok(memoryview(batch)):
+        return NO_TIMESTAMP
+    try:
+        scanner = scan_batch(batch)
+        scanner.validate(
+            header.last_offset_delta, LONG_MAX, pause if header.record_count > RECORDS_WITHOUT_PAUSE else None
+        )
+    except DecodeError:
+        return NO_TIMESTAMP
+    return scanner.max_timestamp
