@@ -69,8 +69,13 @@ def bursts(partitions: Sequence[Partition], per_s: float, *, keyed: bool) -> lis
 
 def send(cluster: Cluster, cycle: Sequence[Burst], records: int, per_s: float = math.inf) -> Sent:
     """Send about `records` records at the given rate, or as fast as they are acknowledged."""
+    return send_to({burst.leader: cluster.port(burst.leader) for burst in cycle}, cycle, records, per_s)
+
+
+def send_to(ports: Mapping[int, int], cycle: Sequence[Burst], records: int, per_s: float = math.inf) -> Sent:
+    """Like `send`, given the port of each leader."""
     times = max(1, records // sum(burst.records for burst in cycle))
-    lanes = {leader: _Lane(cluster.port(leader)) for leader in {burst.leader for burst in cycle}}
+    lanes = {leader: _Lane(port) for leader, port in ports.items()}
     try:
         with raw_client.quiet():
             latencies_s = _send(lanes, [*cycle] * times, per_s)

@@ -1,6 +1,6 @@
 """Measures the CPU cost of compaction per GB and per record, for several kinds of records.
 
-    python -m benchmarks.clean [--megabytes N] [--in-process]
+    python -m benchmarks.clean [--megabytes N] [--in-process] [--commit EARLIER]
 
 Each row fills a log with random keys, so that a quarter of the records are the latest of their key. It then cleans the log
 in a child process, as a broker does. The cleaner reads each record twice, for the offset map and for the copy.
@@ -11,12 +11,15 @@ from __future__ import annotations
 import argparse
 import random
 import shutil
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from benchmarks import earlier
 from strandline_broker.log.cleaner import Cleaning, CleaningResult, candidate, run_inline, sources_of
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Job
 from strandline_broker.log.config import LogConfig
@@ -107,7 +110,15 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=200, help="size of each log (decompressed)")
     parser.add_argument("--in-process", action="store_true", help="no child process")
     parser.add_argument("--directory", type=Path, default=None, help="where to put the logs")
+    parser.add_argument("--commit", help="first print the table of this commit")
     arguments = parser.parse_args()
+    if arguments.commit:
+        command = [sys.executable, "-m", "benchmarks.clean", f"--megabytes={arguments.megabytes}"]
+        command += ["--in-process"] if arguments.in_process else []
+        command += [f"--directory={arguments.directory.resolve()}"] if arguments.directory else []
+        with earlier.checkout(arguments.commit) as tree, earlier.running_from(tree):
+            subprocess.run(command, cwd=tree, check=True)
+    print(f"this tree, with the {earlier.SCANNER_FORM} scanner")
     print(f"{'records':26} {'log MB':>8} {'cleaned to':>10} {'us/record':>10} {'CPU s/GB':>9} {'MB/s':>7}")
     for name, value_size, key_size, codec in KINDS:
         root = tempfile.mkdtemp(dir=arguments.directory)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -11,7 +12,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 from benchmarks.kafka_jars import REPOSITORY
+from strandline_broker.wire.scanner import IS_COMPILED
 
+SCANNER_FORM = "compiled" if IS_COMPILED else "uncompiled"
 SOURCES = ("broker", "cli", "cluster", "operator", "tiered")
 # Commits up to 863d7dfb have the command line in the operator's package.
 _FORWARDING_PACKAGE = {
@@ -23,7 +26,7 @@ _FORWARDING_PACKAGE = {
 
 @contextmanager
 def checkout(commit: str) -> Iterator[Path]:
-    """Unpack a commit into a temporary directory. Exits if Git does not know the commit."""
+    """Unpack and compile a commit in a temporary directory. Exits if Git does not know the commit."""
     command = ["git", "archive", "--end-of-options", commit]
     archive = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, check=False)
     if archive.returncode:
@@ -35,7 +38,19 @@ def checkout(commit: str) -> Iterator[Path]:
             package.mkdir(parents=True)
             for name, text in _FORWARDING_PACKAGE.items():
                 (package / name).write_text(text)
+        form = _compile_scanner(Path(directory))
+        print(f"record scanner: {form} at {commit}, {SCANNER_FORM} in the working tree", flush=True)
         yield Path(directory)
+
+
+def _compile_scanner(tree: Path) -> str:
+    """Give a tree's scanner the same form as that of the working tree, and return the form."""
+    script = tree / "broker" / "strandline_broker" / "wire" / "scanner_build.py"
+    if not script.exists():
+        return "none"
+    if IS_COMPILED:
+        subprocess.run([sys.executable, "-P", script], check=True)
+    return SCANNER_FORM
 
 
 def running_from(tree: Path) -> AbstractContextManager[object]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from confluent_kafka import libversion
 
+from benchmarks.earlier import SCANNER_FORM
 from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY
 from benchmarks.results import Run
 
@@ -33,7 +34,7 @@ def describe(directory: Path) -> str:
     kernel = platform.release().partition("-")[0]
     return (
         f"{os.cpu_count()} x {_processor()}, {memory_gb:.0f} GB, {platform.system()} {kernel}, {file_system(directory)}, "
-        f"Python {platform.python_version()}, librdkafka {libversion()[0]}"
+        f"Python {platform.python_version()}, librdkafka {libversion()[0]}, {SCANNER_FORM} scanner"
     )
 
 

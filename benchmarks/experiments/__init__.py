@@ -17,6 +17,7 @@ from benchmarks.experiments import (
     small_records,
     steady_state,
     three_brokers,
+    validation,
 )
 
 EXPERIMENTS = tuple(
@@ -28,6 +29,7 @@ EXPERIMENTS = tuple(
         one_broker,
         three_brokers,
         small_records,
+        validation,
         share_groups,
         failover,
         scale_down,
