@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.record_times import RECORDS_WITHOUT_PAUSE, newest_record_ms
@@ -19,13 +19,29 @@ from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_tiered.manifest import Entry
 
 if TYPE_CHECKING:
-    from strandline_broker.tiering.bucket_log import BucketLog
+    from collections.abc import AsyncIterator
+
+    from strandline_broker.wire.batch import BatchHeader
     from strandline_tiered.manifest import Manifest, Part
 
 logger = logging.getLogger(__name__)
 
 _BATCHES_PER_TURN = 64
 _MAX_INLINE_BYTES = 4 << 10
+
+
+class Objects(Protocol):
+    """The part of `BucketLog` that this module reads."""
+
+    manifest: Manifest
+
+    async def entries_of(self, part: Part) -> tuple[Entry, ...]:
+        """Return the entries of a page. Raises RemoteError."""
+        ...
+
+    def batches_of(self, entry: Entry) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
+        """Yield the batches of an entry. Raises RemoteError."""
+        ...
 
 
 class ObjectTimes:
@@ -57,7 +73,7 @@ class ObjectTimes:
                     return part
         return None
 
-    async def read(self, remote: BucketLog, cutoff_ms: int, read_slots: asyncio.Semaphore) -> None:
+    async def read(self, remote: Objects, cutoff_ms: int, read_slots: asyncio.Semaphore) -> None:
         """Learn the times of the oldest parts, up to the first one that is not older than `cutoff_ms`."""
         self._is_reading = True
         try:
@@ -65,7 +81,7 @@ class ObjectTimes:
                 self._times_ms = {
                     known: time_ms
                     for known, time_ms in self._times_ms.items()
-                    if known.end_offset > remote.log_start
+                    if known.end_offset > remote.manifest.log_start
                 }
                 if not await self._learn(remote, part, cutoff_ms, read_slots):
                     break
@@ -75,7 +91,7 @@ class ObjectTimes:
             self._is_reading = False
 
     async def _learn(
-        self, remote: BucketLog, part: Part, cutoff_ms: int, read_slots: asyncio.Semaphore
+        self, remote: Objects, part: Part, cutoff_ms: int, read_slots: asyncio.Semaphore
     ) -> bool:
         """Return whether a part is older than `cutoff_ms`. Raises RemoteError if a later attempt may succeed."""
         if (newest_ms := self.newest_ms(part)) != NO_TIMESTAMP:
@@ -99,7 +115,7 @@ class ObjectTimes:
         return newest_ms < cutoff_ms
 
 
-async def _read_object(remote: BucketLog, entry: Entry, written_ms: int) -> int:
+async def _read_object(remote: Objects, entry: Entry, written_ms: int) -> int:
     """Return the time of an object's newest record. `written_ms` stands in for unknown times."""
     newest_ms, batch_count = max(entry.max_timestamp, 0), 0
     async for header, batch in remote.batches_of(entry):
