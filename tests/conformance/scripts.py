@@ -1,4 +1,4 @@
-"""Our own scripts for clients that publish no tests: kcat (one shell script per test) and kafkajs (Node's test runner).
+"""Our own tests of clients: kcat (a shell script each), kafkajs (Node's test runner), Sarama and kafka-go (`go test`).
 
 They run against one cluster with a plaintext, a TLS and two SASL listeners. Environment variables hold its addresses and
 files.
@@ -6,6 +6,7 @@ files.
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -22,13 +23,14 @@ from tests.conformance.sources import SourceMissingError, node_environment
 from tests.conformance.suites import Suite
 
 _CLIENTS: Final = Path(__file__).resolve().parent / "clients"
+GO_MODULE: Final = _CLIENTS / "go"
 _USER, _PASSWORD = "alice", "alice-secret"
 _SCRIPT_TIMEOUT_S: Final = 300.0
 
 
 def run(suite: Suite, directory: Path) -> Mapping[str, Outcome]:
     """Run all scripts of a suite. Raises SourceMissingError when the client is not on this machine."""
-    runner = {"kcat": _run_kcat, "kafkajs": _run_kafkajs}[suite.kind]
+    runner = {"kcat": _run_kcat, "kafkajs": _run_kafkajs, "go": _run_go}[suite.kind]
     return runner(suite, directory)
 
 
@@ -76,6 +78,26 @@ def _run_kafkajs(suite: Suite, directory: Path) -> Mapping[str, Outcome]:
             output.write(f"\nstopped after {suite.timeout_s:.0f} s\n")
     found = read_junit(report)
     return {f"kafkajs::{o.test.rpartition('::')[2]}": o for o in found.values()}
+
+
+def _run_go(suite: Suite, directory: Path) -> Mapping[str, Outcome]:
+    if shutil.which("go") is None:
+        raise SourceMissingError("needs go")
+    command = ["go", "test", "-json", "-count=1", f"-timeout={_SCRIPT_TIMEOUT_S}s", f"./{suite.name}"]
+    with _cluster(directory) as environment:
+        done = subprocess.run(
+            command, env=environment, cwd=GO_MODULE, capture_output=True, text=True, check=False
+        )
+    events = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
+    (directory / "output.txt").write_text(done.stderr + "".join(event.get("Output", "") for event in events))
+    outcomes = {}
+    for event in events:
+        if "Test" in event and event["Action"] in ("pass", "fail"):
+            name = f"{suite.name}::{event['Test']}"
+            outcomes[name] = Outcome(
+                name, PASSED if event["Action"] == "pass" else "failed", event["Elapsed"]
+            )
+    return outcomes
 
 
 @contextmanager
