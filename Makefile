@@ -148,7 +148,7 @@ foreign: $(STAMP) ## third-party clients: kcat, Kafka's Java tools, Debezium; FA
 	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign --numprocesses $(WAITING_WORKERS) --maxprocesses 4 --dist worksteal
 
 .PHONY: conformance
-conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm]
+conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm, go]
 	$(BIN)/python -m tests.conformance.run --factor $(FACTOR)
 
 .PHONY: crash
@@ -188,6 +188,10 @@ COMMIT ?= c2ed819b
 .PHONY: upgrade
 upgrade: $(STAMP) ## a rolling upgrade from COMMIT=c2ed819b under load, a rollback and a restore [git, the repository's history]
 	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
+
+.PHONY: upgrade-records
+upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a rolling upgrade [go, git, the repository's history]
+	$(BIN)/python -m tests.crash.upgrade_records_run
 
 .PHONY: storm
 storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed

@@ -48,6 +48,8 @@ Use an idle Linux machine with 30 GB of free disk space. The first seven command
 | `python -m benchmarks.run --suite volume` | a volume with limited IOPS; needs Java, root and loop devices |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
+| `python -m benchmarks.scanner` | CPU per record of the scanner, compiled and uncompiled |
+| `python -m benchmarks.clean --commit COMMIT` | CPU of compaction, also on an earlier commit |
 | `python -m benchmarks.verification` | CPU per GB of verifying uploads |
 | `python -m benchmarks.regression COMMIT` | CPU per request, as a ratio to an earlier commit |
 | `python -m benchmarks.partitions_regression COMMIT` | the same for failovers and new topics, at 10,000 partitions |

@@ -120,7 +120,7 @@ def run(work: Path, old: str) -> Iterator[str]:
 
         for topic in TOPICS:
             assert send(admin, topic, malformed) == ErrorCode.INVALID_RECORD
-            strandline("topics", "alter", topic, "-c", "retention.ms=7d", "--bootstrap", cluster.bootstrap)
+            strandline("topics", "alter", topic, "-c", "retention.ms=7d", "--server", cluster.bootstrap)
         wait_for("the overdue records expire", lambda: min(log_starts()) >= OVERDUE_RECORDS)
         time.sleep(15)  # several more retention checks
         assert log_starts() == {OVERDUE_RECORDS}
