@@ -18,6 +18,8 @@ from tests.harness.schema_registry import FakeRegistry
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes import api
 
+from strandline_broker.wire.scanner import IS_COMPILED
+from strandline_broker.wire.scanner_build import module_name
 from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import CLUSTER, new_object
@@ -103,6 +105,13 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
         "git", "ls-files", "cli", "operator", "broker", "cluster", "tiered", folder=REPOSITORY
     ).split()
     assert {name.partition("/")[2] for name in tracked} <= names
+
+
+@pytest.mark.skipif(not IS_COMPILED, reason="the record scanner is not compiled here; run `make scanner`")
+def test_the_wheel_has_the_compiled_scanner(wheel: Path) -> None:
+    (binary,) = (name for name in zipfile.ZipFile(wheel).namelist() if name.endswith(".so"))
+    assert binary.startswith(f"strandline_broker/wire/{module_name()}.")
+    assert "none-any" not in wheel.name
 
 
 @pytest.fixture(scope="module", params=["newest", "lowest"])
