@@ -162,7 +162,6 @@ class Broker:
         """`boot_id` identifies the current kernel boot, and is empty if unknown.
 
         `bucket` overrides the configured object store for sealed segments.
-
         `peers` overrides the socket connections to other brokers. A caller that sets it must authenticate brokers itself.
 
         `connection_limit` caps `max.connections`, which admin clients can change at runtime.
