@@ -8,6 +8,7 @@ from tests.simulation.store_server import StoreServer
 
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.old_logs import OldLogs
+from strandline_broker.server import volume
 
 if TYPE_CHECKING:
     from tests.simulation.journal import Journal
@@ -30,7 +31,7 @@ def alarm_probes(journal: Journal) -> list[Patch]:
                 journal.violation(RULE, f"{kind} {new['metadata']['name']} has {name}: {annotations[name]}")
         return store(server, kind, old, new, *rest)
 
-    def watch(owner: type, method: str, count: str) -> Patch:
+    def watch(owner: object, method: str, count: str) -> Patch:
         original = getattr(owner, method)
 
         def watched(instance: object, *arguments: Any) -> Any:
@@ -45,5 +46,6 @@ def alarm_probes(journal: Journal) -> list[Patch]:
         (StoreServer, "_store", watched_store),
         watch(OldLogs, "note_lost", "lost logs found"),
         watch(OldLogs, "note_old_leader", "old leaders found"),
+        watch(volume, "_disown_history", "old volumes found"),
         watch(LogManager, "move_diverged", "logs set aside"),
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from tests.harness.operator.kopf_app.fake_api import FakeApi
@@ -13,18 +13,22 @@ from tests.simulation.loop import Process, VirtualLoop
 from tests.simulation.network import SimNetwork
 from tests.simulation.node import PORT, Node
 from tests.simulation.seams import SimClock
-from tests.simulation.store import MemoryStore, StoreFaults, StorePath
+from tests.simulation.store import MemoryStore, StoreFaults, StorePath, T
 from tests.simulation.store_server import StoreServer
 
+from strandline_broker.server.volume import META_FILE
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    LEASE,
     PARTITION_SET,
     TOPIC,
+    BrokerLease,
     ClusterState,
     PartitionSet,
     new_object,
 )
+from strandline_cluster.recovery import is_store_older, named_brokers
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller.loop import Controller
@@ -96,6 +100,7 @@ class ControllerHost:
             rng=random.Random(self.rng.random()),
             placement_wait_s=3.0,
             check_interval_s=1.0,
+            has_volumes=cluster.has_volumes,
             **tenancy,
         )
         if users is not None:
@@ -133,7 +138,7 @@ class Cluster:
         self.broker_settings = dict(BROKER_SETTINGS)
         self.paths: dict[str, StorePath] = {}
         self.stores: dict[str, MemoryStore] = {}
-        self._decoded_version = 0
+        self._decoded_version = (0, 0)
         self._decoded: list[PartitionSet] = []
         self._rng = random.Random(rng.random())
         self.nodes = [Node(self, number, random.Random(rng.random())) for number in range(machines)]
@@ -142,6 +147,9 @@ class Cluster:
         self.controllers = [ControllerHost(self, number, random.Random(rng.random())) for number in range(2)]
         self.bucket: Bucket | None = None
         """The bucket of a tiering schedule. It must be set before brokers start."""
+        self.accepts_changes = asyncio.Event()
+        """Administrators wait for this event, which is cleared while the store recovers from a rollback."""
+        self.accepts_changes.set()
         self.tells_of_ends = True
         """Whether controllers are notified of process exits, as by a kubelet."""
 
@@ -176,7 +184,16 @@ class Cluster:
 
     def admin_store(self) -> MemoryStore:
         """Return a client of the store that no fault affects."""
-        return MemoryStore(self.server)
+        return _AdminStore(self.server, self.accepts_changes)
+
+    async def has_volumes(self) -> bool:
+        """Return whether a broker has used its volume."""
+        return any(node.disk.exists(META_FILE) for node in self.nodes)
+
+    def leases(self) -> dict[int, BrokerLease]:
+        """Return the stored Leases by broker id."""
+        leases = map(BrokerLease.from_object, self.server.list_objects(LEASE)[0])
+        return {lease.broker_id: lease for lease in leases}
 
     async def set_spec(self, field: str, value: object) -> None:
         """Set a field of the Cluster's spec."""
@@ -200,6 +217,8 @@ class Cluster:
             running = sum(node.in_use for node in self.nodes)
             state, wanted = self._state(), self._wanted()
             count = member_count(state, wanted, running)
+            if self.server.restores and is_store_older(state, leases := self.leases()):
+                count = max(count, running, max(named_brokers(state, leases), default=0) + 1)
             for node in self.nodes[running:count]:
                 self.journal.count("brokers added")
                 node.in_use = True
@@ -276,7 +295,9 @@ class Cluster:
 
     def partition_sets(self) -> list[PartitionSet]:
         """Return the PartitionSets directly from the store. The checks poll them, so they are decoded once per write."""
-        if (version := self.server.last_change(PARTITION_SET)) != self._decoded_version:
+        if (
+            version := (self.server.restores, self.server.last_change(PARTITION_SET))
+        ) != self._decoded_version:
             objects, _ = self.server.list_objects(PARTITION_SET)
             self._decoded_version, self._decoded = version, [PartitionSet.from_object(obj) for obj in objects]
         return self._decoded
@@ -291,6 +312,18 @@ class Cluster:
             node.kill()
         for host in self.controllers:
             host.kill()
+
+
+class _AdminStore(MemoryStore):
+    """A client whose requests wait for an event."""
+
+    def __init__(self, server: StoreServer, may_send: asyncio.Event) -> None:
+        super().__init__(server)
+        self._may_send = may_send
+
+    async def _call(self, operation: Callable[[], T], *, writes: bool = False) -> T:
+        await self._may_send.wait()
+        return await super()._call(operation, writes=writes)
 
 
 class _StoreEnd:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined
+from tests.simulation.combined.mode import COMBINED_SEEDS, ROLLBACK_SEEDS, draw_combined, draw_rollbacks
 from tests.simulation.mirroring.schedule import MIRROR_SEEDS, draw_mirrors
 from tests.simulation.scaling_schedule import SCALING_SEEDS, draw_scaling
 from tests.simulation.schedule import Schedule, draw
@@ -33,6 +33,9 @@ MODES = {
     ),
     "mirrors": Mode(
         MIRROR_SEEDS, draw_mirrors, "a copier mirrors one cluster into another, which is promoted"
+    ),
+    "rollbacks": Mode(
+        ROLLBACK_SEEDS, draw_rollbacks, "combined, and a directory, a volume or the store is restored"
     ),
 }
 

@@ -322,6 +322,9 @@ def _at(step: Step) -> float:
     return step.at
 
 
+VOLUME_ROLLBACKS = ("restore-directories", "restore-volume", "restore-recent-volume")
+
+
 def allowed(steps: list[Step], minimum_b: str, *, replicated: bool) -> list[Step]:
     """Remove the steps that may legitimately lose acknowledged records.
 
@@ -330,7 +333,7 @@ def allowed(steps: list[Step], minimum_b: str, *, replicated: bool) -> list[Step
     record.
     """
     kept: list[Step] = []
-    losses = 0
+    losses = sum(step.kind in VOLUME_ROLLBACKS for step in steps)
     for step in steps:
         loses = step.kind == "wipe" or (
             replicated

@@ -47,6 +47,8 @@ class Access(Feature):
         self._rules: list[dict[str, str]] = []
         self._objects: dict[str, bytes] = {}
         self._users: list[int] = []
+        self._readers: list[str] = []
+        world.grant_read = self._grant_read
         self._denials: list[tuple[str, str]] = []
 
     @staticmethod
@@ -95,9 +97,16 @@ class Access(Feature):
         self._users = details["users"]
         self._write_rules()
 
+    def _grant_read(self, principals: list[str]) -> None:
+        self._readers = principals
+        self._write_rules()
+
     def _write_rules(self) -> None:
         cluster = self.world.cluster
+        if not cluster.accepts_changes.is_set():
+            return  # `OldStore` calls `grant_read` after the recovery
         acls = [_read_rule(f"User:u{user}", "Topic", "t") for user in self._users]
+        acls += (_read_rule(principal, "Topic", "t") for principal in self._readers)
         if self.world.principals:
             acls += (_read_rule(_WORKER, kind, "*") for kind in ("Topic", "Group"))
             acls += (_read_rule(_WORKER, *denial, "Deny") for denial in sorted(set(self._denials)))

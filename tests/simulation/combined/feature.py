@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -43,6 +44,8 @@ class Draft:
     constants: dict[str, float] = field(default_factory=dict)
     machines: int = BROKERS
     transactions: TransactionPlan | None = None
+    rollbacks: tuple[str, ...] = ()
+    """What the schedule restores from a backup."""
 
     def add_step(self, rng: random.Random, kind: str, details: dict[str, Any]) -> None:
         """Add a step at a random time."""
@@ -64,6 +67,8 @@ class World:
 
     seats: Seats
     """The transactional writers; `Transactions.start` sets it."""
+    grant_read: Callable[[list[str]], None]
+    """Replaces the additional principals that have an ACL; `Access` sets it."""
 
     def __init__(
         self, cluster: Cluster, schedule: Schedule, tiers: Tiers, new_client: Callable[[str, int], SimClient]
@@ -183,3 +188,28 @@ class Feature:
     def check_afterwards(self) -> Iterable[Finding]:
         """Check what needs another cluster. The run's event loop has ended, and its probes are removed."""
         return ()
+
+
+class LastingFeature(Feature):
+    """A feature whose steps continue after the faults have ended. The cluster has recovered only when they are done."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def lasting(self, action: Action) -> Action:
+        """Return a step that runs `action` in a task of its own."""
+
+        async def begin(details: dict[str, Any]) -> None:
+            cluster = self.world.cluster
+            self._tasks.append(cluster.loop.create_task(action(details), context=cluster.context))
+
+        return begin
+
+    def pending(self) -> Iterator[Finding]:
+        """Wait for the steps, and raise their exceptions."""
+        for task in self._tasks:
+            if task.done():
+                task.result()
+            else:
+                yield "stuck", f"{task.get_coro().__qualname__} has not ended"

@@ -20,6 +20,8 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
 from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.old_store import OldStore
+from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
@@ -41,6 +43,15 @@ if TYPE_CHECKING:
     from strandline_cluster.model import Object
 
 COMBINED_SEEDS = 4_000_000
+ROLLBACK_SEEDS = 6_000_000
+# A volume and the store are never both restored, because the restored Lease could not show the volume's age.
+_ROLLBACK_WEIGHTS = {
+    ("store",): 10,
+    ("store", "directory"): 2,
+    ("directory",): 3,
+    ("volume",): 3,
+    ("recent volume",): 2,
+}
 # `Records` is last, because its inspection lets time pass. `Shares` may flush the bucket for `Restore`.
 FEATURES: tuple[type[Feature], ...] = (
     Compaction,
@@ -61,6 +72,8 @@ FEATURES: tuple[type[Feature], ...] = (
     Points,
     Suspension,
     Balancing,
+    OldVolumes,
+    OldStore,
     Records,
 )
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
@@ -73,9 +86,19 @@ FIXED_TOPICS = (
 _MAX_INSPECTIONS = 10
 
 
-def draw_combined(seed: int, *, without: Collection[type[Feature]] = ()) -> Schedule:
+def draw_rollbacks(seed: int) -> Schedule:
+    """Return a combined schedule that restores a backup. It omits the final long outage, which no rollback overlaps."""
+    (rollbacks,) = random.Random(f"rollbacks {seed}").choices(
+        [*_ROLLBACK_WEIGHTS], [*_ROLLBACK_WEIGHTS.values()]
+    )
+    return draw_combined(seed, without=(Status,), rollbacks=rollbacks)
+
+
+def draw_combined(
+    seed: int, *, without: Collection[type[Feature]] = (), rollbacks: tuple[str, ...] = ()
+) -> Schedule:
     """Return the schedule of a seed, COMBINED_SEEDS or higher. The features in `without` draw nothing."""
-    draft = Draft()
+    draft = Draft(rollbacks=rollbacks)
     for feature in FEATURES:
         if feature not in without:
             feature.draw(random.Random(f"{feature.__name__} {seed}"), draft)

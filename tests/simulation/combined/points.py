@@ -123,6 +123,7 @@ class Points(Feature):
 
     async def _lose(self, _: dict[str, Any]) -> None:
         """Keep the bucket as it is now. The schedule continues, as if this were another history."""
+        await self.world.cluster.accepts_changes.wait()
         self._bucket = MemoryStore()
         self._bucket.objects.update(self.world.tiers.ledger.bucket.objects)
         self._cluster_id = UUID(self.world.cluster._state().cluster_id)

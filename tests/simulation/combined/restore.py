@@ -225,6 +225,8 @@ class Restore(Feature):
         }
         restored = {}
         for group in (report.group for report in plan.share_groups if report.restored):
+            # If the bucket has no group offsets, this request creates their topic.
+            await client.ask(ApiKey.FIND_COORDINATOR, 2, {"key": group, "key_type": 0})
             await until(
                 lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots())
             )

@@ -91,6 +91,7 @@ class Tenants(Feature):
         ShareGroup(world, GROUP, [JOBS], read_committed=False).start(1)
 
     async def _share(self, details: dict[str, Any]) -> None:
+        await self.world.cluster.accepts_changes.wait()
         if self._is_started:  # a shrunk schedule may lack the tenants
             self._is_shared = details["shared"]
             self._was_shared |= self._is_shared
@@ -102,6 +103,7 @@ class Tenants(Feature):
             )
 
     async def _claim(self, details: dict[str, Any]) -> None:
+        await self.world.cluster.accepts_changes.wait()
         if self._is_started:
             self._apply_user("bank", authorization=acls(_CLAIMS[details["claim"]]))
 

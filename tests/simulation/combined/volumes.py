@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation import probes
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
-from tests.simulation.schedule import BROKERS, Step
+from tests.simulation.schedule import BROKERS, VOLUME_ROLLBACKS, Step
 
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.delivery.batches import PartitionReader
@@ -144,7 +144,7 @@ class Volumes(Feature):
             record_repair(problems, partition, tier, what)
 
         def noted_loss(problems: Problems, partition: Any, tier: Tier, what: str) -> None:
-            if tier is Tier.VOLUME:
+            if tier is Tier.VOLUME and self.world.topic_name(partition[0]) not in self.journal.unclean:
                 self.journal.violation("loss reported despite a good copy", what)
             record_loss(problems, partition, tier, what)
 
@@ -215,7 +215,9 @@ class Volumes(Feature):
     async def _flip_batches(self, details: dict[str, Any]) -> None:
         """Damage a different committed batch on each of several replicas."""
         rng, partition = random.Random(details["seed"]), self._partition(details)
-        has_wipe = any(step.kind == "wipe" for step in self.world.schedule.steps)
+        has_wipe = any(
+            step.kind == "wipe" or step.kind in VOLUME_ROLLBACKS for step in self.world.schedule.steps
+        )
         if partition is None or len(partition.in_sync) < 2 + has_wipe:
             return
         replicas = list(partition.in_sync.values())
