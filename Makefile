@@ -181,7 +181,7 @@ tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, ever
 SEEDS ?= 0:200
 MODE ?= replication
 .PHONY: simulate
-simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined or mirrors
+simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
 
 COMMIT ?= c2ed819b

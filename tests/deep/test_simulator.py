@@ -18,6 +18,7 @@ from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.examples import EXAMPLES
 from tests.simulation.combined.mode import FEATURES
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
@@ -32,6 +33,7 @@ SEEDS = {
     "scaling": search.seeds(6, in_slice=1),
     "transactions": search.seeds(2, in_slice=1),
     "mirrors": search.seeds(24, in_slice=1),
+    "rollbacks": search.seeds(12, in_slice=1),
     "combined": search.seeds(24, in_slice=1),
 }
 # For each mode without `EXAMPLES`, a number of seeds and the counts that these first seeds must exceed together.
@@ -47,13 +49,13 @@ EXERCISED = {
     "scaling": (6, {"brokers added": 0, "brokers removed": 0}),
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
 }
-MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
+MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | ROLLBACK_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
 ALWAYS_RUN = ("hung-disk-keeps-leading", "damaged-segment-uploaded", "lost-object-not-repaired")
 MUTANT_NAMES = sorted(
     {
         *ALWAYS_RUN,
         *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
-        *search.sample(BUCKET_MUTANTS | VOLUME_MUTANTS, in_slice=1),
+        *search.sample(BUCKET_MUTANTS | ROLLBACK_MUTANTS | VOLUME_MUTANTS, in_slice=1),
         *search.sample(COMBINED_MUTANTS, in_slice=2),
         *search.sample(SHARE_MUTANTS, in_slice=2),
     }

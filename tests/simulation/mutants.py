@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.mutant import Mutant, Patch, step
@@ -269,4 +270,5 @@ MUTANTS: dict[str, Mutant] = {
     **COMBINED_MUTANTS,
     **SHARE_MUTANTS,
     **VOLUME_MUTANTS,
+    **ROLLBACK_MUTANTS,
 }

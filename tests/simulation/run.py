@@ -5,7 +5,7 @@
 --seed N --trace [--mutant NAME]         run one and print every event
 --shrink N [--mutant NAME]               leave out steps one by one while it still fails
 --mutants [NAME...] [--seeds A:B]        search for each mutant the first seed that catches it
---tiering, --scaling, --transactions, --combined, --mirrors   count all seeds from the first seed of that mode (modes.py)
+--tiering, --combined and so on          count all seeds from the first seed of that mode (modes.py)
 --seeds A:B --coverage                   which lines of the product ran, per package (in this process)
 """
 

@@ -5,10 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple
 
-from tests.model.rollback import clones, volume_stamp, write_back
+from tests.model.rollback import clones, producer_ids, volume_stamp, write_back
 
 HEADER = "| model | bounds | states | depth | seconds |\n|---|---|---|---|---|"
-_MODELS = {"volume stamp": volume_stamp, "write-back": write_back, "clones": clones}
+_MODELS = {
+    "producer ids": producer_ids,
+    "volume stamp": volume_stamp,
+    "write-back": write_back,
+    "clones": clones,
+}
 
 
 def _describe(bounds: NamedTuple) -> str:

@@ -20,10 +20,13 @@ from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
 from tests.simulation.combined.mode import fixed_schedule
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.mutants import delete_topic
+from tests.simulation.combined.old_store import OldStore
+from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import INTERVAL, Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
+from tests.simulation.combined.rollback_mutants import restore_store
 from tests.simulation.combined.share_mutants import start_workers
 from tests.simulation.combined.shares import GROUP, Shares
 from tests.simulation.combined.status import Status
@@ -88,6 +91,21 @@ _LOAD = fixed_schedule(
     step(0.5, "overload", broker=0),
     step(9.0, "suspend", lasts=0.5, delays=[0.0, 1.0, 0.0]),
 )
+_ROLLBACKS = fixed_schedule(
+    step(1.5, "restore-recent-volume", node=0, age=0.7),
+    step(
+        3.0,
+        "restore-directories",
+        node=1,
+        age=1.5,
+        how="stop",
+        others_down=1.0,
+        topics=[TIERED],
+        remove=False,
+    ),
+    step(7.0, "restore-volume", node=2, age=1.0, how="kill", others_down=0),
+    restore_store(12.0, "recreate", again_in="Writing"),
+)
 
 EXAMPLES = {
     "logs": Example(
@@ -96,5 +114,6 @@ EXAMPLES = {
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
+    "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "load": Example((Balancing,), _LOAD),
 }
