@@ -15,6 +15,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 
 from tests.crash.history import Key, Read
 from tests.harness.doubles.sim_disk import PowerLoss
@@ -143,9 +144,11 @@ class LoggedErrors(logging.Handler):
 
 
 def _place(error: BaseException) -> str:
-    """Return the source location of an exception."""
+    """Return the innermost source locations of an exception."""
     frames = traceback.extract_tb(error.__traceback__)
-    return f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "?"
+    return (
+        " from ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in reversed(frames[-4:])) or "?"
+    )
 
 
 class Simulation:

@@ -162,6 +162,9 @@ class Restore(Feature):
         }
         async with cluster(Path("/restored")) as made:
             made.bucket = bucket
+            # The controller would create its own offsets topic before the restored one.
+            await until(lambda: made.controller.view.state is not None)
+            await made.stop_controller()
             async with running(made, log_cleaner_enable="false") as broker:
                 findings += await self._restore_topics(made, broker, bucket, source)
 
@@ -185,6 +188,7 @@ class Restore(Feature):
         objects = make_objects(plan.topics, offsets, source=source, cluster="test", brokers=1)
         for one in objects.partition_sets:
             await made.store.create(one["kind"], one)
+        await made.start_controller()
         planned = {
             (self.journal.label(topic.keys.topic, topic.keys.topic_id.bytes), partition.keys.partition)
             for topic in plan.topics
@@ -225,8 +229,6 @@ class Restore(Feature):
         }
         restored = {}
         for group in (report.group for report in plan.share_groups if report.restored):
-            # If the bucket has no group offsets, this request creates their topic.
-            await client.ask(ApiKey.FIND_COORDINATOR, 2, {"key": group, "key_type": 0})
             await until(
                 lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots())
             )

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from strandline_broker.recovery import evidence
-from strandline_broker.recovery.guard import StoreGuard
 from tests.simulation import alarms
 from tests.simulation.combined import old_store
 from tests.simulation.combined.mutants import CombinedMutant
@@ -11,6 +9,8 @@ from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import step
 from tests.simulation.schedule import BROKERS, Step
 
+from strandline_broker.recovery import evidence
+from strandline_broker.recovery.guard import StoreGuard
 from strandline_operator.controller import hold
 
 
