@@ -59,8 +59,9 @@ class BucketScrub:
         self._retry_at = 0.0
         self._next_listing_at = 0.0
         self._uploaded_at: dict[Name, float] = {}
-        # The ranges to read in full. Replicas keep holding those of the previous leader until they are checked.
-        self._suspects = dict.fromkeys(archiver.tier.guard.holds)
+        # The ranges to read in full, each with the offset at which its check resumes. Replicas keep holding the ranges
+        # of the previous leader until they are checked.
+        self._suspects = {(start, end): start for start, end in archiver.tier.guard.holds}
 
     def note_upload(self, entry: Entry) -> None:
         """Remember that an upload has just verified an object."""
@@ -73,7 +74,7 @@ class BucketScrub:
         known = self._repair.damage.values()
         is_known = any(damage.part.start_offset <= offset < damage.part.end_offset for damage in known)
         if not is_known and len(self._suspects) < _MAX_SUSPECTS:
-            self._suspects[offset, offset + 1] = None
+            self._suspects[offset, offset + 1] = offset
             self.poll()
 
     def list_soon(self) -> None:
@@ -206,7 +207,6 @@ class BucketScrub:
         try:
             for records in list(self._suspects):
                 await self._check_suspect(*records)
-                del self._suspects[records]
             if tier.wanted_check and not archiver.has_ended:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
         except ObjectStoreError as error:
@@ -233,22 +233,40 @@ class BucketScrub:
             self._retry_at = archiver.clock.monotonic() + RETRY_S
 
     async def _check_suspect(self, start: int, end: int) -> None:
-        """Read the objects of a range in full. Raises ObjectStoreError.
+        """Read the remaining objects of a range in full, and then forget the range. Raises ObjectStoreError.
 
-        A hold on the range shrinks with each object, because it covers the whole volume if `tier-holds` was lost.
+        The range covers the whole volume if `tier-holds` was missing. Repairs and local retention therefore do not wait
+        for the end of the check, and a failed request does not restart it.
         """
-        archiver = self._archiver
+        archiver, tier = self._archiver, self._archiver.tier
         manifest = archiver.state.published
         assert manifest is not None
         unusable: list[tuple[Name, Part, str]] = []
-        async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=True):
+        resume_at = self._suspects[start, end]
+        async for listed_in, part, problem in self._check_parts(manifest, resume_at, end, in_full=True):
             if problem is not None:
                 unusable.append((listed_in, part, problem))
-            elif not (unusable or archiver.has_ended):
-                self._repair.drop_inherited_holds(range(start, part.end_offset))
+                continue
+            if not await self._narrow_holds(range(start, part.end_offset), unusable):
+                return
+            unusable = []
+            self._suspects[start, end] = part.end_offset
+            if tier.wanted_check and archiver.clock.monotonic() >= self._retry_at:
+                await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
+        if await self._narrow_holds(range(start, end), unusable):
+            del self._suspects[start, end]
+
+    async def _narrow_holds(self, checked: range, unusable: list[tuple[Name, Part, str]]) -> bool:
+        """Replace the inherited holds on a checked range by holds on its unusable objects. Raises ObjectStoreError.
+
+        Return False if the objects must be checked again, because the manifest or the leader has changed meanwhile.
+        """
         await self._report(unusable)
-        if not archiver.has_ended:
-            self._repair.drop_inherited_holds(range(start, end))
+        if self._archiver.has_ended or any(part.name not in self._repair.damage for _, part, _ in unusable):
+            self._retry_at = self._archiver.clock.monotonic() + RETRY_S
+            return False
+        self._repair.drop_inherited_holds(checked)
+        return True
 
     async def _check_parts(
         self, manifest: Manifest, start: int, end: int, *, in_full: bool

@@ -1,6 +1,7 @@
 """Restarts, elections and reassignments keep the only good copy of records until it has repaired the others."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 from tests.harness.damage import files, flip_in, losses
@@ -11,6 +12,7 @@ from tests.harness.tiered_trio import CONFIG, read_all, texts, tier, write
 from tests.harness.trio import TOPIC, ask, states, trio
 
 from strandline_broker.log.retention import delete_oldest
+from strandline_broker.tiering.scrub import RETRY_S
 from strandline_broker.wire.apis import ApiKey
 
 COUNT = 30
@@ -76,6 +78,43 @@ def test_a_hold_survives(tmp_path, event):
             store.plan = None
             await until(lambda: not any(tier(three, n).guard.holds for n in three.brokers))
             assert await read_all(three, three.leader()) == texts(0, COUNT)
+
+    run(scenario())
+
+
+class UnreadableObject:
+    def __init__(self, key):
+        self.key = key
+        self.reads = Counter()
+
+    def draw(self, operation, key):
+        self.reads[key] += operation == "get"
+        return Fault(Kind.REFUSED) if operation == "get" and key == self.key else None
+
+
+def test_the_check_of_a_whole_volume_keeps_its_progress(tmp_path):
+    """Earlier versions wrote no empty `tier-holds`, so a sole replica runs this check after an upgrade."""
+
+    async def scenario():
+        bucket = MemoryStore()
+        store = FaultyStore(bucket)
+        async with trio(tmp_path, bucket=store) as three:
+            (sole,) = await filled(three, 1)
+            await until(lambda: tier(three, sole).tiered_through >= COUNT - 5)
+            await three.crash(sole)
+            three.made.disk(sole).remove(f"{TOPIC}-0/tier-holds")
+            keys = sorted(key for key in bucket.objects if key.endswith(".seg"))
+            del bucket.objects[keys[1]]
+            store.plan = plan = UnreadableObject(keys[3])
+            await three.start(sole)
+            await until(lambda: plan.reads[keys[3]])
+            first_reads = plan.reads[keys[0]]
+            await asyncio.sleep(4 * RETRY_S)
+            assert plan.reads[keys[3]] > 1
+            assert plan.reads[keys[0]] == first_reads
+            assert tier(three, sole).held_from == 15, "the missing object was repaired meanwhile"
+            store.plan = None
+            await until(lambda: not tier(three, sole).guard.holds)
 
     run(scenario())
 
