@@ -38,7 +38,7 @@ _ISO_TIME: Final = re.compile(
     re.ASCII,
 )
 # A value may fit several branches of a union. These branches could change it, so they are tried last, in this order.
-_LAST_BRANCHES: Final = {"bytes": 1, "fixed": 1, "double": 2, "float": 3}
+_LAST_BRANCHES: Final = {"bytes": 2, "fixed": 2, "double": 3, "float": 4}
 
 
 def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
@@ -172,7 +172,7 @@ class Avro:
         }
         attempts = [(name, value) for name in branches if (name == "null") == (value is None)]
         if not is_default:
-            attempts.sort(key=lambda attempt: _LAST_BRANCHES.get(branches[attempt[0]]["type"], 0))
+            attempts.sort(key=lambda attempt: _branch_rank(branches[attempt[0]], value))
         if isinstance(value, dict) and len(value) == 1 and value.keys() <= branches.keys():
             # A map may have a key such as "string", but hardly one that is the name of a type in the same union.
             (wrapped,) = value.items()
@@ -187,6 +187,13 @@ class Avro:
         if len(errors) == 1 or (errors and attempts[0][1] is not value):
             raise errors[0]
         raise unexpected(path, " or ".join(branches), value)
+
+
+def _branch_rank(branch: Any, value: Any) -> int:
+    """Return when a union's branch is tried. A number becomes a date or time only if no plain integer type fits."""
+    if branch["type"] in _BITS and "logicalType" in branch and isinstance(value, Number):
+        return 1
+    return _LAST_BRANCHES.get(branch["type"], 0)
 
 
 def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:

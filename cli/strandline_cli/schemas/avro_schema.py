@@ -102,11 +102,8 @@ def _logical_type(schema: dict[str, Any]) -> dict[str, Any]:
     kind, logical = schema["type"], schema.get("logicalType")
     if kind == "float":
         return {"logicalType": "float"}  # selects the reader that prints 19.99 instead of 19.989999771118164
-    if logical in _LOGICAL_TYPES.get(kind, ()) or (kind, logical, schema.get("size")) == (
-        "fixed",
-        "uuid",
-        16,
-    ):
+    is_binary_uuid = kind == "fixed" and logical == "uuid" and schema["size"] == 16
+    if is_binary_uuid or logical in _LOGICAL_TYPES.get(kind, ()):
         return {"logicalType": logical}
     if logical != "decimal" or kind not in ("bytes", "fixed"):
         return {}

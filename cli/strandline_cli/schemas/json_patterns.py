@@ -67,9 +67,13 @@ def translate_patterns(schema: Any) -> Any:
 
 def _translate(original: str) -> str:
     """Translate the constructs that Python lacks. An unknown one stays, and fails when a value needs the pattern."""
-    pieces, in_class, follows_set = [], False, False
-    for piece in _TOKEN.findall(original):
+    pieces: list[str] = []
+    in_class = follows_set = False
+    # Python accepts flags only at the very beginning, but `^(?i)` is common in Java.
+    for piece in _TOKEN.findall(re.sub(r"\A\^(\(\?[is]+\))", r"\1^", original)):
         is_set = re.match(r"\\[pPdDsSwW]", piece) is not None
+        if in_class and is_set and pieces[-1] == "-":
+            pieces[-1] = r"\-"  # as in `[+-\d]`
         if re.match(r"\\[pP].", piece) and (
             ranges := _ranges(piece[2:].strip("{}"), is_negated=piece[1] == "P")
         ):

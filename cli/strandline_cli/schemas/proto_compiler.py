@@ -103,6 +103,11 @@ def _restore_names(scope: Any) -> None:
     for field in _fields(scope):
         if spellings[field.json_name] > 1:
             field.json_name = field.name
+    # The name of a oneof appears only in error messages, so it keeps its suffix if a field has the same name.
+    for oneof in getattr(scope, "oneof_decl", ()):
+        if (name := proto_text.SUFFIX.sub("", oneof.name)) not in spellings:
+            oneof.name = name
+            spellings[name] += 1
 
 
 def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:

@@ -1,7 +1,7 @@
 """Reduces `.proto` text to what determines the encoding, because protoc is stricter than registries are.
 
-Options, services, reserved names and unavailable imports are removed. Each field and enum value gets a unique suffix,
-because protoc rejects names that would collide in generated code. Line numbers stay the same, for protoc's messages.
+Options, services, reserved names and unavailable imports are removed. Each field, oneof and enum value gets a unique
+suffix, because protoc rejects names that would collide in generated code. Line numbers stay, for protoc's messages.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ _TOKEN: Final = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|\w+|\S""", re.DOTALL
 )
 _NEEDED_OPTION: Final = re.compile(
-    r"(packed|json_name|allow_alias|message_set_wire_format|features(\.\w+)?)="
+    r"(packed|json_name|message_set_wire_format|features(\.(?!enforce_naming_style)\w+)?)=|allow_alias=true"
 )
 # Confluent's registry spells out the entry type of a map, which protoc rejects. An option without effect marks it instead.
 _MAP_MARKER: Final = "no_standard_descriptor_accessor"
 _OPTIONS_EXTENSION: Final = re.compile(r"extend\.?google\.protobuf\.\w+Options\{")
+# From edition 2024 on, protoc checks the style of names, which the suffixes violate.
+_ANY_NAMING_STYLE: Final = "option features.enforce_naming_style = STYLE_LEGACY;"
 _NESTING: Final = {"{": 1, "[": 1, "}": -1, "]": -1}
 
 
@@ -39,9 +41,8 @@ def reduce(text: str, is_available: Callable[[str], bool], numbers: Iterator[int
     imports: list[str] = []
     for statement in _statements([match[0] for match in matches]):
         if statement[0] == "import" and "=" not in statement:
-            name = "".join(
-                token[1:-1] for token in statement if token[0] in "\"'"
-            )  # adjacent strings are one
+            # Adjacent strings form one name.
+            name = "".join(token[1:-1] for token in statement if token[0] in "\"'")
             is_kept = name not in imports and "option" not in statement and is_available(name)
             edited += statement if is_kept else [""] * len(statement)
             imports.append(name)
@@ -87,13 +88,18 @@ def _reduce_statement(statement: list[str], numbers: Iterator[int]) -> list[str]
         if not _NEEDED_OPTION.match("".join(statement[1:])):
             return removed
         return [*statement[:-1], "};"] if statement[-1] == "}" else statement
+    if statement[:2] == ["edition", "="] and re.fullmatch(
+        r"""["'](?!2023)\d+["'];""", "".join(statement[2:])
+    ):
+        return [*statement[:-1], f"; {_ANY_NAMING_STYLE}"]
+    if keyword == "oneof" and statement[2:] == ["{"]:
+        return [keyword, f"{statement[1]}Zq{next(numbers)}Zq", "{"]
     start = statement.index("[") if "[" in statement else len(statement)
     head, tail = statement[:start], statement[start:]
     if "=" in head[1:-1] and statement[-1] == ";":
         equals = head.index("=", 1)
-        if (
-            head[equals + 1][0] not in "\"'"
-        ):  # `syntax` and `edition` have a string, and declarations have a number
+        # `syntax` and `edition` have a string, and declarations have a number.
+        if head[equals + 1][0] not in "\"'":
             head[equals - 1] += f"Zq{next(numbers)}Zq"
     if tail[-2:-1] == ["]"]:
         tail = [_needed_options(tail[1:-2]), *[""] * (len(tail) - 2), tail[-1]]

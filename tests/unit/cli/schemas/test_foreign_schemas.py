@@ -34,6 +34,8 @@ def record(name, **types):
         ({"type": "int", "logicalType": {"name": "date"}}, "1", b"\2"),
         (record("R", a=STATE, b={"type": "State"}), '{"a":"geöffnet","b":"on-hold"}', b"\0\2"),
         (record("R", a=STATE, b=record("db.S", c="State")), '{"a":"on-hold","b":{"c":"on-hold"}}', b"\2\2"),
+        ([{"type": "int", "logicalType": "date"}, "long"], "1", b"\2\2"),
+        ([{"type": "int", "logicalType": "date"}, "long"], '"1970-01-02"', b"\0\2"),
         (record("R", a={"type": ["null", "int"]}), '{"a":1}', b"\2\2"),
     ],
 )
@@ -97,6 +99,17 @@ def test_avro_accepts_other_spellings_of_a_value(schema, typed, shown):
             "message A { E e = 1; F f = 2; } enum E { NONE = 0; A = 1; } enum F { NONE = 0; none = 1; }",
             {"e": "A", "f": "NONE"},
         ),
+        ('edition = "2024"; message A { int32 n = 1; }', {"n": 1}),
+        (
+            'edition = "2024"; option features.enforce_naming_style = STYLE2024; message A { int32 n = 1; }',
+            {"n": 1},
+        ),
+        (
+            "message A { oneof n { int32 n = 1; } oneof B { B b = 2; } message B {} optional int32 o = 3; }",
+            {"n": 1},
+        ),
+        ("message A { E e = 1; } enum E { option allow_alias = false; X = 0; Y = 1; }", {"e": "Y"}),
+        ("message A { E e = 1; } enum E { option allow_alias = true; W = 0; X = 0; Y = 1; }", {"e": "Y"}),
         ("message A { State State = 1; enum State { NEW = 0; DONE = 1; } }", {"State": "DONE"}),
         (
             'syntax = "proto2"; message A { extensions 1; optional group G = 6 { } } extend A { optional int32 n = 1; }',
@@ -198,6 +211,8 @@ def test_no_format_drops_the_first_of_two_equal_names(job):
         ({"patternProperties": {r"^\pL$": {}}, "additionalProperties": False}, {"é": 1}, {"1": 1}),
         ({"properties": {"enum": {"pattern": r"\p{L}"}}}, {"enum": "é"}, {"enum": "1"}),
         ({"const": {"pattern": r"\p{L}"}}, {"pattern": r"\p{L}"}, {}),
+        ({"pattern": r"^[ -\p{L}]+[+-\d]$"}, "é -1", "%1"),
+        ({"pattern": "^(?i)eur$"}, "EUR", "USD"),
         ({"multipleOf": 0.01}, 10**40, 0.001),
     ],
 )
