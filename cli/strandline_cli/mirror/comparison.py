@@ -129,6 +129,7 @@ class _Comparison:
         # The target is read first, because a copier only moves it towards the source.
         ours = await calls.list_ranges(mirror.target, [partition.key for partition in partitions.values()])
         theirs = await calls.list_ranges(mirror.source, list(partitions))
+        follows_deletions = "log start" in mirror.attempted and mirror.problem("log start") is None
 
         async def compare_log(partition: Partition) -> None:
             try:
@@ -136,7 +137,7 @@ class _Comparison:
             except RequestError as error:
                 self._fail([partition.topic], "records", problem_of(error, partition.name))
                 return
-            is_copying = partition.verified_epoch is not None
+            is_copying = follows_deletions and partition.verified_epoch is not None
             texts = differences.of_records(partition.name, logs, final=self._final, is_copying=is_copying)
             self._name(partition.topic, *texts)
             if logs.purged:

@@ -30,7 +30,7 @@ class Logs(NamedTuple):
 
 
 def of_records(name: str, logs: Logs, *, final: bool, is_copying: bool) -> Iterator[str]:
-    """Describe the offsets that only one cluster has."""
+    """Describe the offsets that only one cluster has. `is_copying` is whether a copier will follow deletions."""
     theirs, ours = logs.theirs, logs.ours
     lost = range(max(ours.start, logs.deleted_below), min(theirs.start, ours.stop))
     expired = range(theirs.start, min(ours.start, theirs.stop))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.cluster import by_topic
@@ -13,6 +14,9 @@ from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cluster.mirroring import checkpoint_group
 
 _IDLE_SAVE_MS: Final = 60_000
+_ALLOW_DELETION: Final = (
+    "to delete them here, the Cluster needs `kafkaAdmin: All` and brokers as new as the copier"
+)
 
 
 async def watch_source(mirror: Mirror, topics: Iterable[Topic]) -> list[RequestError]:
@@ -61,7 +65,10 @@ async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
             for key, row in rows.items():
                 if not row.error_code and key in partitions:
                     partitions[key].target_start = row.low_watermark
-            for row in rows.values():
+            for (name, _), row in rows.items():
+                if row.error_code == ErrorCode.POLICY_VIOLATION:
+                    message = f"the source has deleted records of {name}; {_ALLOW_DELETION}"
+                    raise RequestError(Side.TARGET, message, ErrorCode.POLICY_VIOLATION)
                 check(Side.TARGET, row)
         except RequestError as error:
             failures.append(error)

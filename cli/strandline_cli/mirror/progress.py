@@ -138,7 +138,9 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
     outcome = next(iter(finals.values()), Checkpoint())
     differences = outcome.differences or ()
     if partitions and not outcome.final:
-        differences = (f"{topic.name}: not compared, because no copier has made the promotion",)
+        differences = (
+            f"{topic.name}: the differences are unknown, because no copier has stored this promotion",
+        )
     return TopicStatus(
         topic.name,
         TopicState.PROMOTED,

@@ -6,12 +6,14 @@ from dataclasses import replace
 import pytest
 from tests.harness.in_process import eventually, run
 from tests.harness.mirrors import SHOP, SPEC, Pair, pair, site
+from tests.harness.trio import patch_spec
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands import mirror as commands
 from strandline_cli.mirror import calls, offsets, report
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
+from strandline_cluster.model import CLUSTER
 
 ORDERS = "shop.orders"
 PROMOTE = replace(SPEC, promote=SHOP)
@@ -53,6 +55,23 @@ def test_purged_records_that_remain_block_a_promotion_without_force(tmp_path, mo
             assert topic.differences == (
                 f"{ORDERS}-0: the source has deleted offsets 0 to 1, which the target still has",
             )
+
+    run(scenario())
+
+
+def test_a_target_that_may_not_delete_records_says_what_it_needs(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.source.produce(ORDERS, b"a", b"b")
+            await patch_spec(both.target.made.store, CLUSTER, "test", "kafkaAdmin", "CreatedByKafka")
+            await both.target.made.create_topic(ORDERS, 1, (await both.plan()).topics[0].settings)
+            await both.start()
+            await both.copied(2)
+            await both.source.delete_records(ORDERS, 1)
+            assert "kafkaAdmin: All" in await both.problem(Reason.TARGET_REJECTED)
+            (difference,) = (await both.inspect()).topics[0].differences
+            assert "the source has deleted offsets 0 to 0" in difference
 
     run(scenario())
 

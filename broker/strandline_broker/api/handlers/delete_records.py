@@ -3,6 +3,7 @@
 Differences from Kafka: the response is sent when the new log start offset is durable on every live replica and, for a
 tiered partition, in the bucket. The request times out while the bucket is unavailable. The broker waits for at least one
 second, even if the client's timeout is shorter. Topics that `Cluster.spec.kafkaAdmin` protects return POLICY_VIOLATION.
+A mirrored topic accepts the request until its promotion, even if its `cleanup.policy` is only `compact`.
 
 Version notes: v2 flexible.
 """
