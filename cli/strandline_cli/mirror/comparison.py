@@ -25,6 +25,8 @@ from strandline_cluster.acl import AclRule, ResourceType
 from strandline_cluster.mirroring import mirror_source
 
 _MAX_PARTITIONS_PER_GROUP: Final = 5
+_METADATA_WAIT_S: Final = 1.0
+_TIMED_OUT: Final = Problem(Reason.SOURCE_UNAVAILABLE, "no response in time")
 
 
 @dataclass
@@ -40,7 +42,16 @@ async def compare(
     mirror: Mirror, groups: Groups, topics: Iterable[Topic], *, final: bool, timeout_s: float | None = None
 ) -> Result:
     """Compare these topics, with their groups and ACLs. Only a `final` comparison includes the lag."""
-    return await _Comparison(mirror, groups, list(topics), final=final).run(timeout_s)
+    selected = list(topics)
+    first = _Comparison(mirror, groups, selected, final=final)
+    result = await first.run(timeout_s)
+    if not (final and first.may_succeed_later):
+        return result
+    # A forced promotion does not start again, and one election should not cost it the comparison.
+    mirror.source.stale.set()
+    mirror.target.stale.set()
+    await asyncio.sleep(_METADATA_WAIT_S)
+    return await _Comparison(mirror, groups, selected, final=final).run(timeout_s)
 
 
 class _Comparison:
@@ -53,6 +64,12 @@ class _Comparison:
         self._partitions = {
             partition.source_key: partition for topic in self._topics for partition in topic.existing
         }
+
+    @property
+    def may_succeed_later(self) -> bool:
+        """Whether a request has failed as it does with stale metadata."""
+        failures = [problem for problem in self._result.blockers if problem.reason in UNAVAILABLE]
+        return bool(self._topics and failures) and _TIMED_OUT not in failures
 
     async def run(self, timeout_s: float | None) -> Result:
         for topic in self._result.differences:
@@ -77,7 +94,7 @@ class _Comparison:
             async with asyncio.timeout(timeout_s):
                 await work()
         except TimeoutError:
-            self._fail(self._topics, part, Problem(Reason.SOURCE_UNAVAILABLE, "no response in time"))
+            self._fail(self._topics, part, _TIMED_OUT)
         except RequestError as error:
             self._fail(self._topics, part, problem_of(error))
 

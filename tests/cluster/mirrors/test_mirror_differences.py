@@ -59,6 +59,21 @@ def test_purged_records_that_remain_block_a_promotion_without_force(tmp_path, mo
     run(scenario())
 
 
+def test_stale_metadata_does_not_cost_a_forced_promotion_its_comparison(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.start()
+            await both.copied(0)
+            await asyncio.sleep(1)
+            leaders = both.copier.mirror.target.topics[ORDERS].leaders
+            leaders[0] = leaders[0]._replace(epoch=99)
+            both.copier.mirror.spec = FORCE
+            assert (await both.until(lambda status: status.promoted)).topics[0].differences == ()
+
+    run(scenario())
+
+
 def test_a_target_that_may_not_delete_records_says_what_it_needs(tmp_path):
     async def scenario():
         async with pair(tmp_path) as both:
