@@ -911,6 +911,7 @@ class ReplicaManager:
                 )
             return
         self._waiting.discard((partition.topic_id, partition.index))
+        partition.note_membership(is_in_sync=self._own_ref in state.isr)
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
     def _log_idle_once(self, partition: Partition, reason: str) -> None:

@@ -131,6 +131,7 @@ class Partition:
 
     __slots__ = (
         "_deletions",
+        "_end_at_role_start",
         "_fsync",
         "_gap_grace_since_ms",
         "_inherited_end",
@@ -143,6 +144,7 @@ class Partition:
         "_staged",
         "_until_committed",
         "_until_synced",
+        "_was_outside_isr",
         "bytes_in",
         "bytes_out",
         "fetch_waiters",
@@ -200,8 +202,8 @@ class Partition:
         log.producers.settle_transactions(self.high_watermark)
         self._size_at_high_watermark = log.size_bytes
 
-        self.is_leader = self._is_proven = False
-        self.leader_id = self.leader_epoch = -1
+        self.is_leader = self._is_proven = self._was_outside_isr = False
+        self.leader_id = self.leader_epoch = self._end_at_role_start = -1
         self.leadership: Leadership | None = None
         self.isr_size = 0
         self.min_isr = 1
@@ -399,11 +401,21 @@ class Partition:
         if self.leadership is not None:
             return self.leadership.committed_end(0) >= 0
         # A new leader's high watermark may be too low, so the log must also have reached the start of the epoch.
-        return self.lag == 0 and (self.log.last_epoch == self.leader_epoch or not self.replicated_in)
+        # It has if it ends in that epoch, or if the leader had nothing to send.
+        return self.lag == 0 and (
+            self.log.last_epoch == self.leader_epoch or self.log.end_offset == self._end_at_role_start
+        )
+
+    def note_membership(self, *, is_in_sync: bool) -> None:
+        """Record whether this follower is in the ISR. A leader adds only a follower that has caught up."""
+        if is_in_sync and self._was_outside_isr and self.lag == 0:
+            self._is_proven = True
+        self._was_outside_isr = not is_in_sync
 
     def resign(self, leader_id: int, leader_epoch: int) -> None:
         """Stop leading, fail pending appends and wake fetches. `leader_id` is the new leader, or -1 if there is none."""
         self._is_proven = self.is_proven
+        self._end_at_role_start = self.log.end_offset
         self.is_leader = False
         self.leadership = None
         self.recovery = Recovery.NONE

@@ -56,8 +56,10 @@ class Scene:
 
 
 @contextlib.asynccontextmanager
-async def scene_of(directory: Path, min_isr: int = 2, **settings: str) -> AsyncIterator[Scene]:
-    async with trio(directory, **settings) as three:
+async def scene_of(
+    directory: Path, min_isr: int = 2, *, rebalance: bool = False, **settings: str
+) -> AsyncIterator[Scene]:
+    async with trio(directory, rebalance=rebalance, **settings) as three:
         await three.made.create_topic(TOPIC, config={"min.insync.replicas": str(min_isr)}, replicas=3)
         await three.in_sync(3)
         await three.write(VALUES[0])
@@ -134,6 +136,22 @@ def test_an_unproven_leader_yields_to_a_longer_log(tmp_path):
             await scene.start(0, 1, 2)
             await scene.three.made.start_controller()
             await scene.assert_values(VALUES)
+
+    run(scenario())
+
+
+def test_a_restarted_replica_of_an_idle_partition_leads_again_after_one_election(tmp_path):
+    async def scenario():
+        async with scene_of(tmp_path, rebalance=True) as scene:
+            await scene.three.stop(scene.first)
+            await scene.three.write(b"missed")
+            await scene.three.stop(scene.others[0])  # the next epoch stays without records
+            await scene.start(scene.first, scene.others[0])
+            await scene.three.in_sync(3)
+            epoch = states(scene.three)[0].leader_epoch
+            await asyncio.sleep(30)
+            (state,) = states(scene.three)
+            assert (state.leader, state.leader_epoch) == (scene.first, epoch + 1)
 
     run(scenario())
 
