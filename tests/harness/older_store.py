@@ -86,11 +86,11 @@ class Site:
         for broker_id in list(self.three.brokers):
             await self.three.crash(broker_id, seen=False)
 
-    async def new_controller(self) -> None:
+    async def new_controller(self, *, has_volumes: bool = True) -> None:
         """Start a controller that remembers nothing, and apply the Cluster if it is missing."""
 
-        async def has_volumes() -> bool:
-            return True
+        async def find_volumes() -> bool:
+            return has_volumes
 
         await self.made.stop_controller()
         clock = self.made.machines.clock
@@ -102,7 +102,7 @@ class Site:
             notify=lambda notice: None,
             rng=random.Random(0),
             placement_wait_s=1.0,
-            has_volumes=has_volumes,
+            has_volumes=find_volumes,
         )
         await self.made.start_controller(3)
 

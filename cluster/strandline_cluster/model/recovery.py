@@ -132,6 +132,8 @@ class Recovery:
     phase: RecoveryPhase = RecoveryPhase.DONE
     # The store's era. It rises, by any amount, when the brokers may follow the store again.
     era: int = 0
+    # The highest era of any frozen view when this recovery began.
+    view_era: int = 0
     donors: dict[str, Donor] = field(default_factory=dict)
     # The kinds that their donors have written back.
     written: tuple[str, ...] = ()
@@ -172,6 +174,7 @@ class Recovery:
             incident=str(fields["incident"]),
             phase=RecoveryPhase(fields["phase"]),
             era=int(fields["era"]),
+            view_era=int(fields.get("viewEra", 0)),
             donors={kind: Donor(*map(int, donor)) for kind, donor in fields["donors"].items()},
             written=tuple(fields["written"]),
             witnesses=tuple(map(int, fields["witnesses"])),
@@ -187,6 +190,7 @@ class Recovery:
             "incident": self.incident,
             "phase": self.phase,
             "era": self.era,
+            "viewEra": self.view_era,
             "donors": self.donors,
             "written": self.written,
             "witnesses": self.witnesses,

@@ -55,7 +55,8 @@ def decide_recovery(world: World) -> list[Action]:
     cluster, recovery = world.cluster, world.recovery
     if cluster is None or cluster.meta.deletion_timestamp is not None:
         return []
-    if not recovery.is_frozen:
+    # A view of a later era may mean that this recovery and its announcements come from a backup themselves.
+    if not recovery.is_frozen or _highest_era(world) > recovery.view_era:
         return [_begin(world)]
     views, chosen = _ready_views(world), _chosen_broker(world)
     if chosen is None and _missing_brokers(world):
@@ -76,11 +77,22 @@ def decide_recovery(world: World) -> list[Action]:
     return [_patch(world, planned)]
 
 
+def _highest_era(world: World) -> int:
+    return max((view.era for view in frozen_views(world.state, world.leases).values()), default=0)
+
+
 def _begin(world: World) -> Action:
     assert world.cluster is not None
     # A restored store repeats UIDs and versions, so the time keeps an annotation in Git from matching a later incident.
-    incident = "r" + hashlib.sha256(f"{world.cluster.uid} {world.now_ms}".encode()).hexdigest()[:7]
-    recovery = Recovery(incident, RecoveryPhase.GATHERING, world.recovery.era, hold=world.recovery.hold)
+    incident = (
+        "r"
+        + hashlib.sha256(
+            f"{world.cluster.uid} {world.now_ms} {world.recovery.incident}".encode()
+        ).hexdigest()[:7]
+    )
+    recovery = Recovery(
+        incident, RecoveryPhase.GATHERING, world.recovery.era, _highest_era(world), hold=world.recovery.hold
+    )
     message = f"{_cause(world)}; recovery {incident} begins"
     notices = (Notice(CLUSTER, world.cluster_name, Reason.STORE_IS_OLDER, message, warning=True),)
     if world.state is not None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from dataclasses import replace
 
 import pytest
 from tests.harness.in_process import now, run, until
@@ -9,6 +10,7 @@ from tests.harness.older_store import STAMPS_ADVANCE_S, site_with_topic
 from tests.harness.trio import TOPIC, ask, patch_spec
 from tests.simulation.store_server import Snapshot
 
+from strandline_broker.server import registration, volume
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import model
 from strandline_cluster.acl import AclRule, Operation, Permission, ResourceType
@@ -410,5 +412,92 @@ def test_a_volume_that_was_drained_and_discarded_after_the_backup_is_no_second_h
             site.launch(source)
             await site.recovered()
             assert list(view.partition("single", 0).isr_ids) == target
+
+    run(scenario())
+
+
+def test_a_backup_from_before_the_upgrade_is_detected(tmp_path, monkeypatch):
+    async def scenario():
+        monkeypatch.setattr(registration, "FORMAT_VERSION", 6)
+        async with site_with_topic(tmp_path) as site:
+            snapshot = await site.snapshot()
+            await site.crash_all()
+            monkeypatch.undo()
+            for disk in site.made.machines.disks.values():
+                replace(volume.load(disk), stamp=0).save(disk)  # the earlier version has none
+            await site.new_controller()
+            await asyncio.gather(*map(site.three.start, range(3)))
+            await site.three.in_sync(3)
+            assert await site.three.write(b"new") == [0]
+            assert not site.alarms
+            await site.crash_all()
+            site.server.restore(snapshot)
+            await site.new_controller()
+            site.launch(0, 1, 2)
+            await site.recovered()
+            await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("bump", [False, True])
+def test_a_view_that_watches_during_its_lists_recovers(tmp_path, monkeypatch, bump):
+    monkeypatch.setattr("strandline_cluster.view.LARGE_SLICE_COUNT", 1)
+
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            snapshot, stale, _ = await fail_over(site)
+            site.server.restore(snapshot, bump=bump)
+            site.store.end_watches(Unavailable("etcd restarts"))
+            site.launch(stale)
+            await site.recovered()
+            await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+def test_a_backup_from_the_middle_of_a_recovery_is_recovered_again(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            site.server.restore(await site.snapshot())
+            await until(lambda: site.recovery.written)
+            snapshot = site.server.snapshot()
+            await site.recovered()
+            era = site.recovery.era
+            _, stale, current = await fail_over(site)
+            await site.crash_all()
+            site.server.restore(snapshot)
+            await site.new_controller()
+            site.launch(stale)
+            await asyncio.sleep(2)  # the restored announcements of the other two still look alive
+            site.launch(*current)
+            await site.recovered(above=era)
+            await site.assert_serves(b"old", b"new")
+            assert list(site.recovery.witnesses) == [0, 1, 2]
+
+    run(scenario())
+
+
+def test_a_volume_of_another_cluster_never_overwrites_the_store(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await site.crash_all()
+            disks = site.made.machines.disks
+            foreign = disks[0]
+            disks.clear()
+            site.server.restore(Snapshot(0, {}))
+            await site.new_controller(has_volumes=False)
+            await site.made.create_topic(TOPIC, replicas=3)
+            await asyncio.gather(*map(site.three.start, range(3)))
+            await site.three.in_sync(3)
+            await site.three.stop(0)
+            own, disks[0] = disks[0], foreign
+            site.launch(0)
+            await until(lambda: "another id" in site.condition("HistoriesDiverged"))
+            await site.three.crash(0)
+            disks[0] = own
+            site.launch(0)
+            await site.recovered()
+            await site.assert_serves()
 
     run(scenario())
