@@ -96,8 +96,8 @@ class Site(Trio):
 
 
 @contextlib.asynccontextmanager
-async def site(directory, bucket, *, brokers=1, backup=None, **settings):
-    """Run a cluster, and kill it on exit."""
+async def site(directory, bucket, *, brokers=1, backup=None, starts=True, **settings):
+    """Run a cluster, and kill it on exit. Without `starts`, the caller starts the brokers."""
     number = len(list(directory.iterdir()))
     directory /= str(number)
     directory.mkdir()
@@ -112,8 +112,9 @@ async def site(directory, bucket, *, brokers=1, backup=None, **settings):
     await made.start_controller(brokers, {"auto.leader.rebalance.enable": "false"})
     running = Site(made, directory / "token", (), {"log_retention_check_interval_ms": "1000", **settings})
     try:
-        await asyncio.gather(*map(running.start, range(brokers)))
-        await asyncio.sleep(SETTLE_S if backup else 1)
+        if starts:
+            await asyncio.gather(*map(running.start, range(brokers)))
+            await asyncio.sleep(SETTLE_S if backup else 1)
         yield running
     finally:
         for broker_id in list(running.brokers):

@@ -124,7 +124,15 @@ class _Append:
 class MarkerWriter:
     """Writes markers into partitions that this broker leads."""
 
-    def __init__(self, replicas: ReplicaManager, groups: GroupCoordinator, clock: Clock) -> None:
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        groups: GroupCoordinator,
+        clock: Clock,
+        is_behind_bucket: Callable[[], bool],
+    ) -> None:
+        """`is_behind_bucket` returns whether the bucket may have records that the logs lack (design 11.7)."""
+        self._is_behind_bucket = is_behind_bucket
         self._replicas = replicas
         self._groups = groups
         self._clock = clock
@@ -139,6 +147,9 @@ class MarkerWriter:
             partition = self._replicas.find_for_broker(key, index)
             if partition is None:
                 raise self._replicas.absence_error(key, index)
+            if partition.tier is not None and self._is_behind_bucket():
+                # The log would diverge from the bucket, which may also have the transaction's real outcome.
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the bucket is newer than this cluster")
             row = new_result(index)
             partition.write_marker(_Append(ticket), row, marker, self._clock.now_ms())
         except KafkaError as error:

@@ -85,7 +85,7 @@ class StoreGuard:
         for error in await asyncio.gather(self._check_leases(), self._check_state(), return_exceptions=True):
             if error is not None:
                 raise error
-        await self._check_startup()
+        await self.check_startup()
 
     async def _check_leases(self) -> None:
         # A response is compared with what was known before the request, because the view and the stamp may overtake it.
@@ -106,13 +106,10 @@ class StoreGuard:
         with contextlib.suppress(*MALFORMED):
             self._examine_state(known, await read_state(self._store, self._view.cluster_name))
 
-    async def _check_startup(self) -> None:
+    async def check_startup(self) -> None:
+        """Run `startup_check` unless it has run. A frozen view needs it too, because the volumes may also be old."""
         async with self._checking_startup:
-            if (
-                self.startup_check is not None
-                and not self._view.is_frozen
-                and (reason := await self.startup_check())
-            ):
+            if self.startup_check is not None and (reason := await self.startup_check()):
                 self._join(reason)
             self.startup_check = None
 

@@ -330,6 +330,8 @@ class Broker:
         )
         self.tasks.keep(self.view.run)
         await wait_for_cluster_state(self.view, has_saved_state=has_saved_state)
+        if self.view.is_frozen:
+            await self.guard.check_startup()
         if self.access.enabled:
             await wait_for_acls(self.view)
         await self._listen()
@@ -472,6 +474,7 @@ class Broker:
             connect=self.replication.fetchers.connect,
             allocate_producer_id=self.allocate_producer_id,
             snapshots=self.tiering,
+            is_behind_bucket=self._is_behind_bucket,
             clock=self.clock,
             rng=self.rng,
             run_blocking=self.disk_threads.run,
@@ -737,12 +740,14 @@ class Broker:
             await self.file_worker.wait()
         await self.replicas.purge()
 
+    def _is_behind_bucket(self) -> bool:
+        return self._bucket_stamps is not None and self._bucket_stamps.rejects_writes
+
     def _retention_delay_ms(self, log: Log) -> int:
         """Return the delay of retention after a suspension. Local copies of tiered records need none."""
-        if self._bucket_stamps is not None and self._bucket_stamps.rejects_writes:
-            return (
-                self.clock.now_ms()
-            )  # the records of an old backup must not expire before they are copied out
+        if self._is_behind_bucket():
+            # The records of an old backup must not expire before they are copied out.
+            return self.clock.now_ms()
         if log.tier is not None:
             return 0
         return suspension_of(self.view.state).retention_delay_ms(self.clock.now_ms(), log.config.retention_ms)
@@ -770,6 +775,8 @@ class Broker:
         await self.replication.hand_over()
         if self.keeper is not None:
             await self.keeper.before_stop()
+        if self._bucket_stamps is not None:
+            await self._bucket_stamps.check_at_stop()
         await self.coordinators.close()
         await self.server.close()
         await self._dispatcher.close()

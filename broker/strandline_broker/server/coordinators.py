@@ -51,6 +51,7 @@ class Coordinators:
         connect: Callable[[int], Awaitable[PeerConnection]],
         allocate_producer_id: Callable[[], Awaitable[int]],
         snapshots: SnapshotSource | None,
+        is_behind_bucket: Callable[[], bool],
         clock: Clock,
         rng: random.Random,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
@@ -84,7 +85,7 @@ class Coordinators:
             share_state=lambda: self.share_state,
             snapshots=snapshots,
         )
-        self.marker_writer = MarkerWriter(replicas, self.groups, clock)
+        self.marker_writer = MarkerWriter(replicas, self.groups, clock, is_behind_bucket)
         self.transactions = TransactionCoordinator(
             config.transaction_config(),
             own_id=config.broker_id,

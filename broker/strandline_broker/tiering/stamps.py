@@ -65,6 +65,7 @@ POLL_INTERVAL_S: Final = 30.0
 """Interval between the checks during an incident."""
 STEP_TIMEOUT_S: Final = 2.0
 """How long a check waits for the store or the volume, and how long a starting broker waits for the bucket."""
+_STOP_TIMEOUT_S: Final = 1.0
 _MAX_ATTEMPTS: Final = 5
 _NEVER: Final = float("-inf")
 
@@ -128,7 +129,7 @@ class BucketStamps(Ownership):
         self._outranked: dict[tuple[UUID, int], tuple[int, int]] = {}
         self._has_work = asyncio.Event()
         self.rejects_writes = False
-        """Whether the logs may lack records that the bucket has. Retention on the volume then pauses too."""
+        """Whether the logs may lack records that the bucket has. Transaction markers and retention then wait too."""
         view.on_change(self._on_change)
         self._publish()
 
@@ -172,15 +173,26 @@ class BucketStamps(Ownership):
         try:
             async with asyncio.timeout(STEP_TIMEOUT_S):
                 newest = await self._list_newest()
-                state = await self._read_state()
+                state = self._view.state if self._view.is_frozen else await self._read_state()
         except (ObjectStoreError, StoreError, TimeoutError) as error:
             logger.warning("starting before the bucket's stamp is compared with the store's: %r", error)
             return ""
-        if newest <= state.bucket_stamp or conflict_of(state).incident:
+        if state is None or newest <= state.bucket_stamp or conflict_of(state).incident:
             return ""
         self._newer_at_start = newest
         self._publish()
         return "the bucket has a newer stamp than the ClusterState"
+
+    async def check_at_stop(self) -> None:
+        """Outdate all earlier backups, or record that a clone has taken the bucket while this cluster was running."""
+        if not self._has_been_open or self._view.fresh_since is None:
+            return
+        self._raised_at = _NEVER
+        try:
+            async with asyncio.timeout(_STOP_TIMEOUT_S):
+                await self._check_if_due(recheck=True)
+        except (ObjectStoreError, TimeoutError) as error:
+            logger.info("stopping without a new bucket stamp: %r", error)
 
     async def _check_if_due(self, *, recheck: bool) -> None:
         begun = self._checks_begun
@@ -434,7 +446,10 @@ class BucketStamps(Ownership):
             )
         else:
             # A record that is appended before its log is compared with the manifest would make the two diverge.
-            is_comparing = self.rejects_writes and (self._has_old_epochs or self._tiering.is_loading)
+            follows_takeover = (
+                self.rejects_writes and conflict.takeover_epoch > 0 and not _is_recreated(state)
+            )
+            is_comparing = follows_takeover and (self._has_old_epochs or self._tiering.is_loading)
             self.rejects_writes = is_comparing or (
                 state is not None and self._newer_at_start > state.bucket_stamp
             )
@@ -444,6 +459,10 @@ class BucketStamps(Ownership):
                 "producers are rejected because the bucket is newer",
                 "See the problem BucketIsNewer.",
             )
+            problems.report(Kind.PARTITION_UNAVAILABLE, cause, key="bucket", next_step=next_step)
+        elif self.rejects_writes:
+            cause = "producers are rejected until the logs are compared with the bucket"
+            next_step = "If this lasts, check that the broker can read and write the bucket."
             problems.report(Kind.PARTITION_UNAVAILABLE, cause, key="bucket", next_step=next_step)
         else:
             problems.clear(Kind.PARTITION_UNAVAILABLE, key="bucket")

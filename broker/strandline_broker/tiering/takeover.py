@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from strandline_broker.recovery.histories import EPOCH_GAP
 from strandline_cluster.model import LABEL_CLUSTER, PARTITION_SET, PartitionSet
 from strandline_cluster.patches import patch_partitions
 from strandline_tiered.keys import TopicKeys, parse_key, parse_point_key, parse_record_key
@@ -30,7 +31,8 @@ async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: Cluste
         highest = max(highest, _epoch_of(info.key))
     for part in view.partition_sets():
         highest = max([highest, *(state.leader_epoch for state in part.partitions)])
-    return highest + 1
+    # Clients and transaction markers may have later epochs of the other cluster, which left no object.
+    return highest + EPOCH_GAP
 
 
 def _epoch_of(key: str) -> int:

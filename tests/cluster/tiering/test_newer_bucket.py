@@ -10,8 +10,10 @@ from tests.harness.cluster_copies import SETTLE_S, site
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
+from tests.harness.older_store import Site as StoreSite
 from tests.harness.tiered_trio import Away
 from tests.harness.trio import TOPIC, patch_spec
+from tests.harness.txn.producer import Producer, few_partitions
 
 from strandline_broker.errors import ErrorCode
 from strandline_cluster.model import CLUSTER_STATE
@@ -38,6 +40,11 @@ async def backup_of(original, config=None):
 
 def holds(bucket, value):
     return any(value in content for content in bucket.objects.values())
+
+
+def change_uid(snapshot, state):
+    states = snapshot.objects[CLUSTER_STATE]
+    states[state.name] = states[state.name].replace(state.uid.encode(), str(UUID(int=5)).encode())
 
 
 def remove_stamps(bucket):
@@ -221,8 +228,7 @@ def test_a_fresh_clone_with_new_uids_leaves_the_bucket_alone_until_its_hold_is_a
         bucket = MemoryStore()
         async with site(tmp_path, bucket) as original:
             snapshot, disks = await backup_of(original, OFFLOADED)
-            states, name = snapshot.objects[CLUSTER_STATE], original.state.name
-            states[name] = states[name].replace(original.state.uid.encode(), str(UUID(int=5)).encode())
+            change_uid(snapshot, original.state)
         before = dict(bucket.objects)
         async with site(tmp_path, bucket, backup=(snapshot, disks)) as clone:
             await clone.restart(0)
@@ -275,5 +281,120 @@ def test_the_bucket_stops_a_broker_that_has_been_down_since_the_backup_from_lead
             assert await cluster.produce(b"later") == OK
             assert await cluster.values() == [*OLD, b"new", b"later"]
             assert not cluster.state.bucket_conflict
+
+    run(scenario())
+
+
+@both_policies
+def test_a_transaction_that_is_open_in_an_old_backup_does_not_cost_the_newer_records(tmp_path, config):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            await few_partitions(original)
+            await original.create(config)
+            producer = Producer(original)
+            await producer.begin()
+            await producer.send(b"committed", 0)
+            backup = original.back_up()
+            await producer.end()
+            assert await original.produce(b"new") == OK
+            assert await original.flush()
+            expected = await original.values()
+        await asyncio.sleep(600)
+        async with site(tmp_path, bucket, backup=backup) as restored:
+            await asyncio.sleep(75)
+            await restored.accept(restored.advice())
+            assert (await restored.values())[: len(expected)] == expected
+            async with asyncio.timeout(30):
+                await Producer(restored).begin()
+            assert restored.partition(0).last_stable_offset == restored.partition(0).log.end_offset
+
+    run(scenario())
+
+
+def test_an_old_backup_rejects_producers_while_its_objects_are_recovered(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            await backup_of(original)
+            await original.stop(0)
+            backup = original.back_up()
+            change_uid(backup[0], original.state)
+            await original.start(0)
+            assert await original.produce(b"new") == OK
+            assert await original.flush()
+        async with site(tmp_path, bucket, backup=backup, starts=False) as restored:
+            StoreSite(restored).launch(0)
+            await until(lambda: restored.brokers[0].view.is_frozen)
+            for _ in range(100):
+                assert await restored.produce(b"early") != OK
+                await asyncio.sleep(0.05)
+            await restored.accept(f"strandline.io/accept={restored.state.recovery.incident}")
+            await restored.accept(restored.advice())
+            assert await restored.produce(b"later") == OK
+            assert await restored.values() == [*OLD, b"new", b"later"]
+
+    run(scenario())
+
+
+def test_an_original_that_restarts_before_it_has_noticed_a_clone_accepts_writes(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            async with site(tmp_path, bucket, backup=await backup_of(original)):
+                pass
+            await original.restart(0)
+            assert original.advice()
+            assert await original.produce(b"new") == OK
+
+    run(scenario())
+
+
+def test_a_backup_from_just_before_a_clean_stop_is_recognized(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original)
+            await original.stop(0)
+            async with site(tmp_path, bucket, backup=backup) as clone:
+                assert await clone.produce(b"test") == REJECTED
+
+    run(scenario())
+
+
+def test_a_takeover_exceeds_the_epochs_that_the_bucket_does_not_show(tmp_path):
+    async def scenario():
+        bucket = FaultyStore(MemoryStore())
+        async with site(tmp_path, bucket) as original:
+            backup = await backup_of(original)
+            assert await original.flush()
+            bucket.plan = Away()
+            for _ in range(8):
+                await original.crash(0)
+                await original.start(0)
+                await original.in_sync(1)
+            known_to_clients = original.partition(0).leader_epoch
+        bucket.plan = None
+        async with site(tmp_path, bucket, backup=backup) as restored:
+            await restored.accept(restored.advice())
+            assert restored.partition(0).leader_epoch > known_to_clients
+
+    run(scenario())
+
+
+def test_a_broker_with_an_earlier_stamp_accepts_writes_after_the_objects_were_created_again(tmp_path):
+    async def scenario():
+        async with site(tmp_path, MemoryStore(), brokers=2) as cluster:
+            snapshot, _ = await backup_of(cluster, {"min.insync.replicas": "1"})
+            change_uid(snapshot, cluster.state)
+            await cluster.crash(0)
+            await cluster.in_sync(1)
+            assert await cluster.flush()
+            await cluster.crash(1)
+            await cluster.restore_store(snapshot)
+            await asyncio.gather(cluster.start(0), cluster.start(1))
+            await cluster.in_sync(2)
+            await cluster.stop(1)
+            assert await cluster.produce(b"new") == OK
 
     run(scenario())
