@@ -150,6 +150,8 @@ class OldStore(LastingFeature):
         self.journal.rolled_back.add("store")
         self.journal.count(count)
         self.journal.event(f"-- {count}: {method}")
+        for part in cluster.partition_sets():
+            self.world.topic_name(part.topic_id)  # remembers the names that the store is about to lose
         for server, snapshot in backup.snapshots.items():
             if method == "recreate":
                 server.restore(_recreated(snapshot, random.Random(count)))
