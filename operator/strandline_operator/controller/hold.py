@@ -91,6 +91,10 @@ def decide_hold(world: World, topic_differences: Sequence[str], *, is_rewriting:
     if differences:
         sentences.append(f"These changes may be outdated, and are not applied: {_listed(differences)}")
         sentences.append("Sync Git or correct the objects first")
+    if hidden := sorted({sets.topic_name for sets in world.inventory.deleted.values()}):
+        sentences.append(
+            f"Deleted topics are purged after the hold and their grace period: {first_names(hidden)}"
+        )
     if unread:
         sentences.append(f"Not compared yet: {first_names(unread)}")
     acceptance = f"{ANNOTATION_ACCEPT}={recovery.incident}"

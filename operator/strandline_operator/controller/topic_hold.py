@@ -23,7 +23,7 @@ from strandline_operator.controller.topics import (
     undelete_target,
     was_deleted,
 )
-from strandline_operator.controller.world import TopicSets, World
+from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
 
 ANNOTATION_REWRITTEN: Final = f"{GROUP}/rewritten"
 """The incident after which a Topic was last rewritten."""
@@ -59,7 +59,12 @@ def differences(world: World, name: str) -> list[str]:
 
 def needs_rewrite(world: World, topic: Topic) -> bool:
     """Return whether a Topic of a Kafka client may still have its spec from the backup."""
-    return _is_from_client(topic) and not topic.deleting and not _is_rewritten(world, topic)
+    if not _is_from_client(topic) or topic.deleting or _is_rewritten(world, topic):
+        return False
+    # Without its status, a restored Topic looks like a client's request for a new topic under a deleted name.
+    name, hold = topic.topic_name, world.recovery.hold
+    is_hidden = world.live_sets(name) is None and bool(world.deleted_sets(name))
+    return not (is_hidden and hold is not None and hold.is_recreated)
 
 
 def _is_from_client(topic: Topic) -> bool:
@@ -83,7 +88,11 @@ def _changes(world: World, topic: Topic, sets: TopicSets | None) -> Iterator[str
         ):
             yield "the topic is deleted with its records, unless you set deletionPolicy to Retain"
     elif sets is None:
-        if was_deleted(world, topic) or undelete_target(world, topic) is not None:
+        if undelete_target(world, topic) is not None:
+            yield "it brings a deleted topic back"
+        elif world.deleted_sets(topic.topic_name):
+            yield f"the topic was deleted, and its records return only with the annotation {ANNOTATION_UNDELETE}"
+        elif was_deleted(world, topic):
             yield "it declares a topic that was deleted"
     elif sets.head.slice_index == 0:  # Otherwise the topic is still being created.
         yield from _spec_changes(world, topic, sets)

@@ -61,7 +61,7 @@ async def delete(store, kind, name):
 
 
 async def conditions(store, kind, name):
-    await asyncio.sleep(16)  # Statuses are rate-limited.
+    await asyncio.sleep(5)  # Less than the rate limit of statuses, which must not delay a difference.
     return {
         entry["type"]: entry["message"] for entry in (await store.get(kind, name))["status"]["conditions"]
     }
@@ -219,6 +219,27 @@ def test_old_deletions_and_topics_that_were_deleted_since_are_held(play):
         assert "was deleted" in (await conditions(bench.store, TOPIC, "declared"))["Stalled"]
         assert [topic.name for topic in bench.controller.topic_objects()] == ["declared"]
         assert bench.slice("declared") is None
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("labels", [None, FROM_CLIENT])
+def test_a_topic_that_was_deleted_with_its_namespace_is_not_replaced_by_an_empty_one(play, labels):
+    async def scenario(bench):
+        await bench.topic("audit", labels=labels, deletionPolicy="Delete")
+        await asyncio.sleep(2)
+        topic_id = bench.slice("audit").topic_id
+        await delete(bench.store, TOPIC, "audit")
+        async with bench.restore(is_recreated=True):
+            await bench.topic("audit", labels=labels)
+        assert "only with the annotation strandline.io/undelete" in await bench.hold()
+        await swap_annotation(
+            bench.store, TOPIC, await bench.store.get(TOPIC, "audit"), "strandline.io/undelete", "true"
+        )
+        assert "brings a deleted topic back" in await bench.hold()
+        await bench.accept()
+        assert not await bench.hold()
+        assert (bench.slice("audit").topic_id, bench.slice("audit").deleting) == (topic_id, False)
 
     play(scenario)
 
