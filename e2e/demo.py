@@ -161,9 +161,10 @@ class Demo:
             f"{self.name}-bootstrap-outside", self.namespace, _request_timeout=15
         )
         port = service.spec.ports[0].node_port
-        return ",".join(f"{address}:{port}" for address in self._node_addresses())
+        return ",".join(f"{address}:{port}" for address in self.node_addresses())
 
-    def _node_addresses(self) -> list[str]:
+    def node_addresses(self) -> list[str]:
+        """Return the IP addresses of the nodes."""
         nodes = self.kube.core.list_node(_request_timeout=15).items
         return [
             address.address

@@ -1,4 +1,4 @@
-"""Runs the commands of the install, platform and upgrade guides word for word, so that they cannot differ from the tests.
+"""Runs the commands of the guides word for word, so that they cannot differ from the tests.
 
 A tested block is the `console` block after `<!-- tested: NAME -->`. The guides set REPOSITORY and TAG in the shell.
 """
@@ -9,11 +9,28 @@ import os
 import re
 import subprocess
 import textwrap
+from collections.abc import Mapping
+from pathlib import Path
 
 from e2e.environment import ROOT, Environment
 
-PAGES = tuple(ROOT / "docs" / "guides" / f"{name}.md" for name in ("install", "platforms", "upgrade"))
-BLOCKS = ("install", "install-openshift", "create", "uninstall", "upgrade-operator", "upgrade-brokers")
+PAGES = tuple(
+    ROOT / "docs" / "guides" / f"{name}.md" for name in ("install", "platforms", "upgrade", "backup")
+)
+BLOCKS = (
+    "install",
+    "install-openshift",
+    "create",
+    "uninstall",
+    "upgrade-operator",
+    "upgrade-brokers",
+    "back-up-volumes",
+    "back-up-manifests",
+    "bind-volumes",
+    "apply-manifests",
+    "read-hold",
+    "accept",
+)
 _TIMEOUT_S = 900.0
 _PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'
 
@@ -26,8 +43,10 @@ def commands(name: str) -> list[str]:
     return re.findall(r"^\$ ((?:.*\\\n)*.*)", textwrap.dedent(blocks[0]), re.MULTILINE)
 
 
-def run(environment: Environment, name: str) -> None:
-    """Run a block in the repository's root, and print it with its output. Raises AssertionError if a command fails."""
+def run(
+    environment: Environment, name: str, directory: Path = ROOT, placeholders: Mapping[str, str] = {}
+) -> str:
+    """Run a block, print it, and return its output. Raises AssertionError if a command fails."""
     repository, tag = environment.repository_and_tag
     variables = {
         "REPOSITORY": repository,
@@ -35,11 +54,13 @@ def run(environment: Environment, name: str) -> None:
         "KUBECONFIG": str(environment.kubeconfig),
         "KUBECTL": environment.kubectl,
         "HELM": environment.helm,
+        **placeholders,
     }
+    output = ""
     for command in commands(name):
         done = subprocess.run(
-            ["bash", "-euc", _PROGRAMS + command],
-            cwd=ROOT,
+            ["bash", "-o", "pipefail", "-euc", _PROGRAMS + command],
+            cwd=directory,
             env=os.environ | variables,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -50,3 +71,5 @@ def run(environment: Environment, name: str) -> None:
         )
         print(f"$ {command}\n{done.stdout}", end="")
         assert done.returncode == 0, f"{command}: {done.stdout}"
+        output += done.stdout
+    return output

@@ -44,6 +44,7 @@ class Hooks:
     - `signal NODE CONTAINER SIGNAL` signals the first process of a container, identified by its id in the pod's status.
     - `api-down` kills the API server. `api-up` restarts it and returns when it responds.
     - `make-volume PATH GROUP` creates a directory for a hostPath volume that the group may write to. Only the lab has it.
+    - `etcd-save FILE` takes a snapshot of etcd, and `etcd-restore FILE [--no-bump]` restores it. Only the lab has them.
     """
 
     program: str

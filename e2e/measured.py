@@ -32,6 +32,12 @@ MEASURES = {
     "restored": "A Cluster lost but for its bucket (24 MB): `strandline tier restore`",
     "bootstrap": "`kubectl apply` with `fromBucket` for 1 GB in 100 partitions, until every partition serves its records",
     "restored-ready": "The restored Cluster applied, until all brokers are ready",
+    "etcd-running": "etcd restored under running brokers, until the store is current and all partitions are written",
+    "etcd-stopped": "etcd restored and the brokers' nodes powered on, likewise",
+    "etcd-no-bump": "etcd restored under running brokers without a revision bump, likewise",
+    "partitions-lost": "The ClusterState deleted after all PartitionSets were lost, likewise",
+    "velero": "A namespace's objects recreated from an older export over retained volumes, likewise",
+    "objects-lost": "Only manifests and Secrets applied over retained volumes, likewise",
 }
 DATA = {
     "outside": "Real data, clients outside the cluster",

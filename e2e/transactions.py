@@ -13,7 +13,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from tests.crash.kill_load import CLIENT
 
 PARTITIONS = 3
-_TIMEOUT_S = 120.0
+_TIMEOUT_S = 400.0
 
 
 def transactional_producer(bootstrap: str, transactional_id: str, timeout_ms: int = 900_000) -> Producer:

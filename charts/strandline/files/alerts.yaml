@@ -67,6 +67,17 @@ groups:
           summary: "{{ $labels.kind }} {{ $labels.object_namespace }}/{{ $labels.name }} is stalled: {{ $labels.reason }}"
           description: "The operator cannot apply it until a user acts. Its condition Stalled has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
+      - alert: StrandlineStoreIsOlder
+        expr: >-
+          max by (object_namespace, name)
+          (strandline_operator_condition{kind="Cluster", status="True", type=~"StoreIsOlder|HistoriesDiverged"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.object_namespace }}/{{ $labels.name }} has no failovers until its objects are recovered"
+          description: "Its objects were lost or restored. Its conditions name the missing brokers, or the histories to choose from."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#storeisolder
       # Covers a lag of over a minute, an unreachable source, and a copier that is down. The first copy can take longer.
       - alert: StrandlineMirrorBehind
         expr: >-
