@@ -67,6 +67,7 @@ STEP_TIMEOUT_S: Final = 2.0
 """How long a check waits for the store or the volume, and how long a starting broker waits for the bucket."""
 _STOP_TIMEOUT_S: Final = 1.0
 _MAX_ATTEMPTS: Final = 5
+_MAX_ERROR_LENGTH: Final = 200
 _NEVER: Final = float("-inf")
 
 _NEWER: Final = "another copy of this cluster has written to the bucket"
@@ -124,6 +125,8 @@ class BucketStamps(Ownership):
         self._newer_at_start = BucketStamp()
         # Whether the leaders may still be in the epochs from before a takeover.
         self._has_old_epochs = False
+        # The bucket's error at the last attempt of an accepted takeover, or an empty string.
+        self._takeover_error = ""
         # Work for `run`. `_outranked` has the arguments of `note_outranked`, at most one entry for each partition.
         self._obsolete: list[BucketStamp] = []
         self._outranked: dict[tuple[UUID, int], tuple[int, int]] = {}
@@ -391,8 +394,13 @@ class BucketStamps(Ownership):
         if not incidents and not self._has_old_epochs:
             incidents = self._tiering.divergences()
         accepted = next((name for name in incidents if is_accepted(cluster, name)), "")
+        self._takeover_error = ""
         if accepted or conflict.pending_epoch:
-            await self._take_over(conflict, accepted)
+            try:
+                await self._take_over(conflict, accepted)
+            except ObjectStoreError as error:
+                self._takeover_error = str(error)[:_MAX_ERROR_LENGTH]
+                raise
         if self.is_shut or self._outranked or self._has_old_epochs or not self._has_been_open:
             await self._check_if_due(recheck=self._has_been_open)
         for (topic_id, index), (own_epoch, bucket_epoch) in list(self._outranked.items()):
@@ -441,6 +449,8 @@ class BucketStamps(Ownership):
         if conflict.incident:
             self.rejects_writes, self._newer_at_start = conflict.rejects_writes, BucketStamp()
             next_step = _CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={conflict.incident}")
+            if self._takeover_error:
+                next_step = f"Check the access to the bucket. The takeover failed, and is retried: {self._takeover_error}"
             problems.report(
                 Kind.BUCKET_IS_NEWER, _BEHIND if self.rejects_writes else _DISPLACED, next_step=next_step
             )

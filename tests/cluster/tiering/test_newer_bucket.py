@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from uuid import UUID
 
 import pytest
 from tests.harness.cluster_copies import SETTLE_S, site
-from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.older_store import Site as StoreSite
@@ -16,9 +17,13 @@ from tests.harness.trio import TOPIC, patch_spec
 from tests.harness.txn.producer import Producer, few_partitions
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.tiering import archiver
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.model import CLUSTER_STATE
 from strandline_tiered.keys import TopicKeys
 from strandline_tiered.newest_objects import load_newest_record, load_newest_topic_manifest, sweep_if_needed
+from strandline_tiered.protocol import Context
+from strandline_tiered.verify import Verifier
 
 OK, REJECTED = {ErrorCode.NONE}, {ErrorCode.KAFKA_STORAGE_ERROR}
 OLD = [b"old-0", b"old-1"]
@@ -396,5 +401,51 @@ def test_a_broker_with_an_earlier_stamp_accepts_writes_after_the_objects_were_cr
             await cluster.in_sync(2)
             await cluster.stop(1)
             assert await cluster.produce(b"new") == OK
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("diverges", [False, True])
+def test_a_failed_takeover_is_reported_and_continues_after_a_crash(tmp_path, monkeypatch, diverges):
+    class FailingDeletions:
+        def draw(self, operation, key):
+            return Fault(Kind.UNAVAILABLE) if operation == "delete" else None
+
+    monkeypatch.setattr(archiver, "Context", partial(Context, tail_entries=3, page_entries=3))
+    newer = [b"new-%d" % number for number in range(6)]
+
+    async def scenario():
+        memory = MemoryStore()
+        bucket = FaultyStore(memory)
+        async with site(tmp_path, bucket) as original:
+            await few_partitions(original)
+            await Producer(original).begin()  # turns restore points on
+            backup = await backup_of(original, OFFLOADED)
+            for value in newer:
+                assert await original.produce(value) == OK
+                assert await original.flush()
+        assert any("/pages/" in key for key in memory.objects)
+        points = {key for key in memory.objects if "/points/" in key}
+        bucket.plan = Away()
+        async with site(tmp_path, bucket, backup=backup, tiering_scrub_interval_ms="5000") as restored:
+            if diverges:
+                assert await restored.produce(b"other") == OK
+            bucket.plan = FailingDeletions()
+            await until(restored.advice)
+            await restored.accept(restored.advice())
+            assert "takeover failed" in restored.advice()
+            await restored.crash(0)
+            bucket.plan = None
+            await restored.start(0)
+            await asyncio.sleep(SETTLE_S)
+            assert await restored.produce(b"last") == OK
+            assert await restored.flush()
+            await asyncio.sleep(SETTLE_S)
+            assert await restored.values() == [*OLD, *([b"other"] if diverges else newer), b"last"]
+        assert max(key for key in memory.objects if "/points/" in key) > max(points)
+        assert holds(memory, newer[-1])
+        findings = []
+        await Verifier(memory, findings.append, log_check=BatchCheck).run()
+        assert [finding for finding in findings if finding.is_damage] == []
 
     run(scenario())
