@@ -6,9 +6,8 @@ In the bucket, the object of the highest leader epoch is authoritative. Every st
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from strandline_broker.recovery.histories import EPOCH_GAP
 from strandline_cluster.model import LABEL_CLUSTER, PARTITION_SET, PartitionSet
 from strandline_cluster.patches import patch_partitions
 from strandline_tiered.keys import TopicKeys, parse_key, parse_point_key, parse_record_key
@@ -23,6 +22,9 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
     from strandline_tiered.object_store import ObjectStore
 
+_EPOCH_GAP: Final = 1000
+"""Clients and transaction markers may have later epochs of the other cluster, which left no object in the bucket."""
+
 
 async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: ClusterView) -> int:
     """Return a leader epoch above all epochs in the bucket and in the view. Raises ObjectStoreError."""
@@ -31,8 +33,7 @@ async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: Cluste
         highest = max(highest, _epoch_of(info.key))
     for part in view.partition_sets():
         highest = max([highest, *(state.leader_epoch for state in part.partitions)])
-    # Clients and transaction markers may have later epochs of the other cluster, which left no object.
-    return highest + EPOCH_GAP
+    return highest + _EPOCH_GAP
 
 
 def _epoch_of(key: str) -> int:
