@@ -8,7 +8,8 @@ includes the damage and reaches `removed_below`, so the rest of the log lacks no
         |--------- from the bucket ---------|---- kept ----|
 
 The partition keeps serving. All replacements are written first, and then swapped in from the newest to the oldest, so a
-value never returns before its tombstone. The whole log then counts as dirty.
+value never returns before its tombstone. A replacement indexes its abort markers, because an older segment may still have
+the aborted records. The whole log then counts as dirty.
 """
 
 from __future__ import annotations
@@ -56,6 +57,8 @@ class Refill(SegmentSwap):
         self._source = source
         self._executor = executor
         self._bucket_end = remote.end_offset
+        # By the offset of the marker, until that marker is copied. The marker's own object may not list the transaction.
+        self._pending_aborts: dict[int, AbortedTransaction] = {}
 
     async def run(self) -> bool:
         """Replace all damage that the bucket covers. Return False if the log is busy, so that the caller must retry.
@@ -120,7 +123,7 @@ class Refill(SegmentSwap):
         """Write and sync the replacement of a segment, and return its size."""
         log = self.log
         await log.changes.wait()  # an earlier attempt may still be removing its files
-        writer = await self._in_thread(partial(_SegmentWriter, log, old.base_offset))
+        writer = await self._in_thread(partial(_SegmentWriter, log, old.base_offset, self._pending_aborts))
         offset, end_offset = max(old.base_offset, log.start_offset), min(old.next_offset, self._bucket_end)
         while offset < end_offset:
             aborted = await self._remote.aborted_transactions(offset)
@@ -148,7 +151,8 @@ class Refill(SegmentSwap):
 class _SegmentWriter:
     """Writes the `.cleaned` files of one segment. All methods block, and raise DiskError."""
 
-    def __init__(self, log: Log, base_offset: int) -> None:
+    def __init__(self, log: Log, base_offset: int, pending_aborts: dict[int, AbortedTransaction]) -> None:
+        self._pending_aborts = pending_aborts
         files = FileCache(log.disk, _WRITER_FILES)
         self._segment = Segment(
             files, log.directory, base_offset, log.config, log.now_ms, suffix=CLEANED_SUFFIX
@@ -170,6 +174,8 @@ class _SegmentWriter:
         """
         aborted_ranges: dict[int, list[range]] = {}
         for entry in aborted:
+            if entry.last_offset >= self.end_offset:
+                self._pending_aborts[entry.last_offset] = entry
             aborted_ranges.setdefault(entry.producer_id, []).append(
                 range(entry.first_offset, entry.last_offset)
             )
@@ -185,6 +191,9 @@ class _SegmentWriter:
             ranges = aborted_ranges.get(header.producer_id, []) if is_in_transaction else []
             is_aborted = any(header.base_offset in offsets for offsets in ranges)
             self._append(empty_batch(header) if is_aborted else batch)
+            ended = self._pending_aborts.pop(header.base_offset, None)
+            if ended is not None and header.is_control and header.record_count:
+                self._segment.index_for_transactions().add([ended])
 
     def add_from_file(
         self, file: ReadableFile, positions: range, aborted: Sequence[AbortedTransaction]

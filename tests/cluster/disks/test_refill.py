@@ -154,3 +154,31 @@ def test_the_log_is_unchanged_if_the_bucket_lacks_the_tombstone(tmp_path):
             assert not any(path.endswith(".cleaned") for path in files(topic.three, topic.leader_id))
 
     run(scenario())
+
+
+@pytest.mark.usefixtures("separate_segments")
+def test_aborted_records_stay_hidden_if_only_the_segment_of_their_marker_is_replaced(tmp_path, monkeypatch):
+    swap = SegmentSwap._swap
+
+    def all_but_the_first_segment(self, old, *arguments):
+        if old[0].base_offset == 0:
+            raise OSError("interrupted by the test")
+        return swap(self, old, *arguments)
+
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), replicas=1) as topic:
+            await fill(topic)
+            broker_id, segment = topic.leader_id, topic.leader.log.segments[2]
+            await topic.three.stop(broker_id)
+            topic.three.made.disk(broker_id).remove(segment.path)
+            with monkeypatch.context() as patch:
+                patch.setattr(SegmentSwap, "_swap", all_but_the_first_segment)
+                broker = await topic.three.start(broker_id)
+                await topic.serving(1)
+                await broker.scrub.scrub()
+                await asyncio.sleep(5)
+            assert topic.view() == EXPECTED
+            await topic.clean(rounds=4)
+            assert topic.view() == EXPECTED
+
+    run(scenario())
