@@ -43,6 +43,7 @@ from strandline_tiered.newest_objects import (
 )
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.topic_manifest import TopicManifest, same_definition
+from strandline_tiered.workers import run_workers
 
 if TYPE_CHECKING:
     import random
@@ -64,6 +65,7 @@ _MAX_SINGLE_SWEEPS = 100
 """If more topics are purged at once, one listing of the whole cluster needs fewer requests."""
 _MAX_NAMES = 1000
 
+READS_AT_ONCE = 16
 WRITES_AT_ONCE = 4
 _BATCH_PAUSE_S = 0.05
 """Pause between batches of writes. Hundreds are due after a broker failure, when clients also need this broker."""
@@ -122,7 +124,11 @@ class TopicRecorder:
 
     async def verify(self) -> None:
         """Have the manifests written again that are missing or damaged. Raises ObjectStoreError."""
-        for topic_id, manifest in list(self._stored.items()):
+        unverified = iter(list(self._stored.items()))
+        await run_workers(READS_AT_ONCE, partial(self._verify, unverified))
+
+    async def _verify(self, manifests: Iterable[tuple[UUID, TopicManifest]]) -> None:
+        for topic_id, manifest in manifests:
             key = TopicKeys(self._cluster_id, manifest.topic, topic_id).key(manifest.name)
             problem = await problem_of(self._store, key)
             if problem and self._stored.get(topic_id) is manifest and topic_id not in self._view.purged_ids:

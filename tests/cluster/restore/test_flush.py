@@ -183,6 +183,25 @@ def test_a_flush_replaces_objects_that_have_vanished_since_their_upload(tmp_path
     run(test())
 
 
+def test_a_flush_reads_several_topic_manifests_at_once(tmp_path, monkeypatch):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            for number in range(24):
+                await cluster.three.made.create_topic(f"topic-{number}", 1, replicas=1)
+            await cluster.flush()
+            get = cluster.memory.get
+
+            async def slow_get(key, *arguments, **options):
+                if (parsed := parse_key(key)) and isinstance(parsed.name, TopicManifestName):
+                    await asyncio.sleep(2)
+                return await get(key, *arguments, **options)
+
+            monkeypatch.setattr(cluster.memory, "get", slow_get)
+            assert (await cluster.flush("two", timeout_s=10)).is_complete
+
+    run(test())
+
+
 def test_a_flush_does_not_complete_while_offloaded_records_are_missing(tmp_path):
     async def test():
         async with flushing(tmp_path, replicas=1) as cluster:
