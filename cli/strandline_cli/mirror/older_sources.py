@@ -47,4 +47,9 @@ def is_other_topic(follows: str, origin: str) -> bool:
     Kafka assigns ids to existing topics when `inter.broker.protocol.version` reaches 2.8. If an id is missing, only the
     verification of each partition can tell two topics apart.
     """
-    return follows != origin and not (follows.endswith(_NO_TOPIC_ID) or origin.endswith(_NO_TOPIC_ID))
+    return follows != origin and have_ids(follows, origin)
+
+
+def have_ids(follows: str, origin: str) -> bool:
+    """Return whether both values of `mirror.source` include a topic id."""
+    return not (follows.endswith(_NO_TOPIC_ID) or origin.endswith(_NO_TOPIC_ID))

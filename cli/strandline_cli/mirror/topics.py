@@ -243,7 +243,7 @@ class Topics:
             and topic.name not in self._rejected_at
             # A topic is created after its ACLs, so that it is never more open than in the source.
             if (topic.target is None and (topic.has_acls or not mirror.spec.acls))
-            or (topic.is_following and not topic.frozen)
+            or (topic.is_following and not topic.frozen and _is_original_source(topic))
         ]
         await calls.for_each(due, self._maintain)
 
@@ -358,6 +358,22 @@ class Topics:
         if changes.keys().isdisjoint(_LIMITED):
             return message
         return f"{message.rstrip('.')}. Records that the target deletes meanwhile are not copied again"
+
+
+def _is_original_source(topic: Topic) -> bool:
+    """Return whether the source's settings are known to belong to the topic that the target has copied.
+
+    A lost topic is often created again with default settings, whose retention would delete the only copy of its records.
+    Without topic ids, every partition must therefore have continued since the settings were read.
+    """
+    if older_sources.have_ids(topic.follows, topic.origin):
+        return True
+    for partition in topic.existing:
+        problem = partition.state.problem
+        has_other_history = problem is not None and problem.reason in rules.CHANGED_HISTORY
+        if has_other_history or partition.continued_at <= topic.settings_changed_at:
+            return False
+    return True
 
 
 def _obsolete_settings(topic: Topic) -> list[str]:

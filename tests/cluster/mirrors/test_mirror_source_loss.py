@@ -2,15 +2,17 @@
 
 import asyncio
 
+import pytest
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import cluster, leads, run, running, until
-from tests.harness.mirrors import Pair, site, site_of
+from tests.harness.mirrors import Pair, pair, site, site_of
 from tests.harness.raw_client import PRODUCE_V, batch, produce
 from tests.harness.tiered_trio import CONFIG, texts
 from tests.harness.trio import TOPIC
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls
+from strandline_cli.mirror.cluster import _READS
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 
 
@@ -43,5 +45,29 @@ def test_a_standby_keeps_the_records_that_the_sources_bucket_has_lost(tmp_path):
                 assert "the source has lost offsets 0 to" in difference
                 assert await target.offset(TOPIC, calls.EARLIEST) == 0
                 await both.kill()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_recreated_topic_without_an_id_does_not_shorten_the_retention(tmp_path, monkeypatch, restarts):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            source, name = both.source, "shop.orders"
+            await source.create(name)
+            await source.produce(name, b"a")
+            # The target has its own copy of the table of versions.
+            first_copier, second_copier = both.new_copier(), both.new_copier()
+            monkeypatch.setitem(_READS, ApiKey.METADATA, range(8, 9))
+            await both.run(first_copier)
+            await both.copied(1)
+            await source.alter(name, {"retention.ms": "-1"})
+            await asyncio.sleep(15)
+            await source.delete(name)
+            await source.create(name)
+            if restarts:
+                await both.run(second_copier)
+            await asyncio.sleep(15)
+            assert (await both.target.settings(name))["retention.ms"] == "-1"
 
     run(scenario())
