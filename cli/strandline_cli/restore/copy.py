@@ -86,10 +86,15 @@ class Copy:
     async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
         self.state = await read_source(self.source, self._target)
-        # A topic without a manifest and without data was created in the source's last moments.
-        self.found = [
-            topic for topic in self.state.topics if topic.manifest or topic.problem or _has_data(topic)
-        ]
+        self.found, self.undescribed = [], []
+        for topic in self.state.topics:
+            is_named = bool({topic.keys.topic, topic.label} & self.choice.topics)
+            is_internal = topic.keys.topic in INTERNAL_TOPICS
+            if topic.manifest or topic.problem or _has_data(topic) or (is_named and not is_internal):
+                self.found.append(topic)
+            elif self.choice.includes(topic) and not is_internal:
+                # The topic was created in the source's last moments, or none of its manifests was replicated.
+                self.undescribed.append(topic.label)
         if self._strict and (unknown := self.choice.unknown(self.state.topics)):
             raise StalledError(
                 "UnknownTopic",
@@ -113,10 +118,9 @@ class Copy:
             return
         # A topic that the user has named must not be left out as a whole.
         if not self.choice.topics:
-            self.undescribed += [
-                topic.label for topic in self._selected if not (topic.manifest or topic.problem)
-            ]
-            self.choice = self.choice._replace(left_out=self.choice.left_out.union(self.undescribed))
+            labels = [topic.label for topic in self._selected if not (topic.manifest or topic.problem)]
+            self.undescribed += labels
+            self.choice = self.choice._replace(left_out=self.choice.left_out.union(labels))
         topics = [topic for topic in self._selected if topic.keys not in self._searched]
         self._searched.update(topic.keys for topic in topics)
         usable = await self._search([partition for topic in topics for partition in topic.partitions])
@@ -165,8 +169,10 @@ class Copy:
 
     def _plan(self) -> None:
         plan = plan_topics(self.found, target=self.target_id, choice=self.choice, tiers=tiers)
+        skipped = dict(plan.skipped) | dict.fromkeys(self.undescribed, "it has no topic manifest")
         self.topics = replace(
             plan,
+            skipped=tuple(skipped.items()),
             topics=tuple(with_sequence(topic, self.attempt) for topic in plan.topics),
             deleted=tuple(with_sequence(topic, self.attempt) for topic in plan.deleted),
         )

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from strandline_cli.text import plural
+from strandline_cluster.mirroring import is_following
 from strandline_operator.controller.conditions import first_names
 from strandline_tiered.keys import PartitionKeys
 from strandline_tiered.restore_plan import FoundTopic, Gap
@@ -53,6 +54,14 @@ class GapReport:
                 self.ranges.append(MissingRange(partition.keys, gap, gap.end_offset > manifest.end_offset))
             if partition.has_older_copy or (partition.gaps and manifest.compacted):
                 self.stale_partitions.append(_name(partition.keys))
+        with_inner_gap = {missing.keys.topic_id for missing in self.ranges if not missing.is_at_end}
+        self._incomplete_mirrors = [
+            topic.keys.topic
+            for topic in topics
+            if topic.keys.topic_id in with_inner_gap
+            and topic.manifest
+            and is_following(topic.manifest.config)
+        ]
 
     def warnings(self) -> Iterator[str]:
         """Yield what the user must know."""
@@ -68,6 +77,12 @@ class GapReport:
             yield (
                 f"in {plural(len(names), 'compacted partition')}, keys may be missing, have an older value or return "
                 f"after their deletion: {first_names(names)}"
+            )
+        if names := self._incomplete_mirrors:
+            yield (
+                f"the copier does not fill the gaps of {plural(len(names), 'mirrored topic')}, and a promotion does not "
+                f"report them: {first_names(names)}. If the mirror's source still has the records, delete these topics "
+                "to copy them again"
             )
         if self._undescribed:
             yield f"{plural(len(self._undescribed), 'topic')} had no topic manifest: {first_names(self._undescribed)}"

@@ -92,11 +92,13 @@ class Report:
         if opted_out:
             return f"transactions may include topics that opted out of uploads ({first_names(opted_out)})"
         live = [topic for topic in copy.found if not topic.is_deleted]
-        is_partial = any(why != DELETED for _, why in copy.topics.skipped) or any(
+        skipped = dict(copy.topics.skipped)
+        omits_topics = any(topic.label in skipped for topic in live)
+        omits_offsets = any(
             topic.keys.topic in SNAPSHOT_TOPICS and {topic.keys.topic, topic.label} & copy.choice.left_out
             for topic in live
         )
-        if is_partial or any(topic.is_deleted for topic in self._found):
+        if omits_topics or omits_offsets or any(topic.is_deleted for topic in self._found):
             return "topics were left out or undeleted"
         if not matches_flush(self._source, live):
             return "records and committed offsets are from different moments"
@@ -146,7 +148,8 @@ class Report:
             if names:
                 yield f"{plural(len(names), 'topic')} {what}: {first_names(names)}"
         partitions = (partition for topic in self._found for partition in topic.partitions)
-        if names := [f"{one.keys.topic}-{one.keys.partition}" for one in partitions if one.lacks_manifest]:
+        without_manifest = (partition.keys for partition in partitions if partition.lacks_manifest)
+        if names := [f"{keys.topic}-{keys.partition}" for keys in without_manifest]:
             yield (
                 f"{plural(len(names), 'partition')} had segments but no manifest, and came back empty "
                 f"({first_names(names)}). Unless the first upload was in progress, the bucket has lost the manifest; "

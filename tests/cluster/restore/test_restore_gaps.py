@@ -10,9 +10,11 @@ from tests.harness.points.cluster import source
 from tests.harness.points.lagging_bucket import check_restores
 from tests.harness.txn.cluster import leader_of
 
+from strandline_tiered.keys import ManifestName, TopicManifestName, parse_key
 from strandline_tiered.manifest import Spilled, apply
 from strandline_tiered.manifest_format import encode_manifest, make_page
 from strandline_tiered.restore import read_cluster
+from strandline_tiered.topic_manifest import decode_topic_manifest, encode_topic_manifest
 
 DAY_MS = 86_400_000
 
@@ -134,6 +136,50 @@ def test_a_transaction_that_was_open_at_the_point_stays_aborted_around_a_gap(tmp
             await point
             restored = await cluster.restore(without(cluster, missing), allow_gaps=True)
             assert (restored.values("t"), gaps(restored)) == ([b"0"], [(missing, missing + 1, 0)])
+
+    run(test())
+
+
+@pytest.mark.parametrize(
+    ("late", "allow_gaps"),
+    [
+        (TopicManifestName, True),
+        (TopicManifestName | ManifestName, True),
+        (TopicManifestName | ManifestName, False),
+    ],
+)
+def test_a_topic_whose_manifests_have_not_arrived_is_named(tmp_path, late, allow_gaps):
+    async def test():
+        async with source(tmp_path, interval_s=0) as cluster:
+            await one_object_each(cluster, b"0")
+            await cluster.create("other")
+            await asyncio.sleep(3)
+            bucket = cluster.lose()
+            keys, _ = await stored(cluster, bucket)
+            for key in cluster.keys(str(keys.topic_id)):
+                if isinstance(parse_key(key).name, late):
+                    del bucket.objects[key]
+            status = (await cluster.restore(bucket, "Newest", allow_gaps=allow_gaps)).status
+            assert status["skippedTopics"] == [f"t-{keys.topic_id}"]
+            assert f"1 topic had no topic manifest: t-{keys.topic_id}" in status["warnings"]
+
+    run(test())
+
+
+def test_a_standby_is_told_that_its_copier_fills_only_a_gap_at_the_end(tmp_path):
+    async def test():
+        async with source(tmp_path, interval_s=0) as cluster:
+            await one_object_each(cluster, b"0", b"1")
+            keys, _ = await stored(cluster, cluster.memory)
+            for missing, is_warned in ((0, True), (1, False)):
+                bucket = without(cluster, missing)
+                for key in cluster.keys(str(keys.topic_id)):
+                    if isinstance(parse_key(key).name, TopicManifestName):
+                        topic = decode_topic_manifest(bucket.objects[key])
+                        config = {**topic.config, "mirror.source": "primary/" + "A" * 22}
+                        bucket.objects[key] = encode_topic_manifest(replace(topic, config=config))
+                status = (await cluster.restore(bucket, "Newest", allow_gaps=True)).status
+                assert ("gaps of 1 mirrored topic" in str(status["warnings"])) == is_warned
 
     run(test())
 

@@ -187,8 +187,10 @@ async def restore(directory, bucket, cluster_id, target="Point", *, inspect=None
                 restored.records[topic.topic_name, index] = await consume(
                     broker, client, topic.topic_name, index
                 )
-        await coordinates(broker, place.view.topics["__consumer_offsets"].partition_count)
-        restored.offsets = await committed(client)
+        # If the bucket has no group offsets, their topic is created on first use.
+        if (offsets_topic := place.view.topics.get("__consumer_offsets")) is not None:
+            await coordinates(broker, offsets_topic.partition_count)
+            restored.offsets = await committed(client)
         restored.access_rules = (await place.store.list(ACCESS_RULES))[0]
         if inspect is not None:
             await inspect(broker, client)

@@ -111,6 +111,8 @@ async def check_restore(directory, history, rng, totals):
     restored = await restore(directory, replica, history.cluster_id, "Newest", allow_gaps=True)
     status = restored.status
     if status["phase"] == "Stalled":
+        # No object is damaged, so the only valid refusal is that nothing identifies the cluster yet.
+        assert status["reason"] == "NotFound", status["message"]
         totals[f"refused with {status['reason']} ({status['message'].partition('. ')[0]})"] += 1
         return
     totals["completed"] += 1
@@ -119,12 +121,13 @@ async def check_restore(directory, history, rng, totals):
         named[gap["topic"]].update(range(gap["startOffset"], gap["endOffset"]))
         totals["gaps named"] += 1
     assert not (named and status["exactlyOnce"])
-    parsed_keys = filter(None, map(parse_key, arrived))
+    parsed_keys = list(filter(None, map(parse_key, arrived)))
     described = {parsed.topic.topic for parsed in parsed_keys if isinstance(parsed.name, TopicManifestName)}
     for topic in TOPICS:
         end_offset, records = arrived_records(arrived, topic)
         if topic not in described:
-            assert not end_offset or any(label.startswith(topic) for label in status["skippedTopics"])
+            has_objects = any(parsed.topic.topic == topic for parsed in parsed_keys)
+            assert not has_objects or any(label.startswith(topic) for label in status["skippedTopics"])
             totals["topics whose topic manifest had not arrived"] += 1
             continue
         assert named[topic] == set(range(end_offset)) - records.keys(), (topic, named[topic], sorted(records))
