@@ -160,7 +160,7 @@ class CloudStore:
             raise
         except CorruptResponse:
             # Azurite responds with an empty range instead of an error if the range starts exactly at the end.
-            if await self._size(key) <= start:
+            if (await self._info(key)).size <= start:
                 return b""
             raise
         if len(data) != last - first:
@@ -170,15 +170,17 @@ class CloudStore:
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`."""
         try:
-            return ObjectInfo(key, await self._size(key))
+            return await self._info(key)
         except NoSuchObject:
             # Only the body of an error tells a missing bucket from a missing object, and a HEAD response has no body.
             await self.get(key, 0, 1)
             raise
 
-    async def _size(self, key: str) -> int:
+    async def _info(self, key: str) -> ObjectInfo:
         async with self._request("head", key) as client:
-            return (await client.head_async(self._prefix + key))["size"]
+            metadata = await client.head_async(self._prefix + key)
+        # The library may report the epoch for a response without the time.
+        return ObjectInfo(key, metadata["size"], int(metadata["last_modified"].timestamp() * 1000) or None)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`. Lists the enclosing directory from shortly before the first wanted key."""

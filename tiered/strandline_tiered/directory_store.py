@@ -189,7 +189,8 @@ class DirectoryStore:
         if not path.is_file():
             self._check_root()
             raise NoSuchObject(key)
-        return ObjectInfo(key, path.stat().st_size)
+        stat = path.stat()
+        return ObjectInfo(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
 
     def _list(self, prefix: str, after: str) -> Sequence[ObjectInfo]:
         # Only the directory that the prefix names is walked.

@@ -60,7 +60,7 @@ class LongKeyStore:
                 await self._store.get(key, 0, 1)
             except (InvalidKey, NoSuchObject):
                 form = _split(key)
-        return ObjectInfo(key, (await self._store.head(form)).size)
+        return (await self._store.head(form))._replace(key=key)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""

@@ -86,6 +86,8 @@ class ObjectInfo(NamedTuple):
 
     key: str
     size: int
+    modified_ms: int | None = None
+    """When the object was written, by the store's clock and perhaps rounded down to a second. Only `head` reports it."""
 
 
 def check_key(key: str) -> None:
@@ -137,7 +139,7 @@ class ObjectStore(Protocol):
         ...
 
     async def head(self, key: str) -> ObjectInfo:
-        """Return the size of an object. Raises NoSuchObject, Rejected, Unavailable."""
+        """Return the size and the modification time of an object. Raises NoSuchObject, Rejected, Unavailable."""
         ...
 
     def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:

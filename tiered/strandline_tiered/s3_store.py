@@ -136,7 +136,9 @@ class S3Store:
         """See `ObjectStore.head`. A HEAD response does not distinguish a missing bucket from a missing object."""
         async with self._request("head", key) as client:
             response = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
-            return ObjectInfo(key, response["ContentLength"])
+            modified = response.get("LastModified")
+            modified_ms = int(modified.timestamp() * 1000) if modified else None
+            return ObjectInfo(key, response["ContentLength"], modified_ms)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""

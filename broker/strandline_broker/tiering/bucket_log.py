@@ -108,6 +108,10 @@ class BucketReader:
         """Return the remote log that the manifest describes."""
         return BucketLog(self, keys, manifest)
 
+    async def modified_ms(self, key: str) -> int | None:
+        """Return `ObjectInfo.modified_ms` of an object. Raises ObjectStoreError."""
+        return (await self._store.head(key)).modified_ms
+
     async def page(self, key: str, page: PageRef) -> tuple[Entry, ...]:
         """Return the entries of a page. Raises ObjectStoreError, FormatError."""
 
@@ -189,6 +193,10 @@ class BucketLog:
                 return await self._read(await self._entry(offset), offset, max_bytes)
 
         return await self._retry_on_new_manifest(read)
+
+    def is_lost(self, offset: int) -> bool:
+        """Return whether it is certain that no replica can repair the object that holds `offset`."""
+        return any(loss.start_offset <= offset < loss.end_offset for loss in self.losses)
 
     def _check_lost(self, offset: int) -> None:
         for loss in self.losses:
@@ -291,8 +299,7 @@ class BucketLog:
                 self.on_gone()
             raise RemoteGone(f"{error} is gone from the bucket") from error
         except FormatError as error:
-            is_lost = any(loss.start_offset <= offset < loss.end_offset for loss in self.losses)
-            if is_lost or self.on_corrupt is None:
+            if self.is_lost(offset) or self.on_corrupt is None:
                 raise RemoteCorrupt(str(error)) from error
             # Clients retry until the object is repaired, or until it is certain that no replica has a copy.
             self.on_corrupt(offset)
@@ -344,6 +351,11 @@ class BucketLog:
         with self._errors(entry.end_offset - 1):
             async for batch in self._batches(entry, entry.start_position):
                 yield batch
+
+    async def modified_ms(self, part: Entry | PageRef) -> int | None:
+        """Return when an object or page was written, or None if the store does not report it. Raises RemoteError."""
+        with self._errors(part.end_offset - 1):
+            return await self._reader.modified_ms(part.key(self._keys))
 
     async def entries_of(self, part: Entry | PageRef) -> tuple[Entry, ...]:
         """Return the entries of a page, or the entry itself. Raises RemoteError."""

@@ -2,19 +2,21 @@
 
 A manifest has only the timestamps of batch headers, which can show that an object is new, but not that it is old
 (`log.record_times`). An upload therefore puts the time of the newest record into the object's name. An object without such
-a name is read once, when its headers say that it is old.
+a name is read once, when its headers say that it is old. If its records are unreadable or have no timestamps, it ages from
+its modification time.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.record_times import RECORDS_WITHOUT_PAUSE, newest_record_ms
-from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteError, RemoteGone
 from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_tiered.manifest import Entry
 
@@ -28,12 +30,21 @@ logger = logging.getLogger(__name__)
 
 _BATCHES_PER_TURN = 64
 _MAX_INLINE_BYTES = 4 << 10
+_MODIFIED_RESOLUTION_MS = 1000
 
 
 class Objects(Protocol):
     """The part of `BucketLog` that this module reads."""
 
     manifest: Manifest
+
+    def is_lost(self, offset: int) -> bool:
+        """Return whether no replica can repair the object that holds `offset`."""
+        ...
+
+    async def modified_ms(self, part: Part) -> int | None:
+        """Return when a part was written, if the store reports it. Raises RemoteError."""
+        ...
 
     async def entries_of(self, part: Part) -> tuple[Entry, ...]:
         """Return the entries of a page. Raises RemoteError."""
@@ -96,37 +107,52 @@ class ObjectTimes:
         """Return whether a part is older than `cutoff_ms`. Raises RemoteError if a later attempt may succeed."""
         if (newest_ms := self.newest_ms(part)) != NO_TIMESTAMP:
             return newest_ms < cutoff_ms
+        # This time is the last resort, because every new leader writes a manifest, so each election postpones it.
         is_in_first_manifest = part.end_offset <= self._first_end_offset
-        written_ms = max(self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms, 0)
+        manifest_ms = self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms
         try:
             if isinstance(part, Entry):
                 async with read_slots:
-                    newest_ms = await _read_object(remote, part, written_ms)
+                    newest_ms = await _read_object(remote, part, manifest_ms)
             else:
                 entries = await remote.entries_of(part)
                 for entry in entries:
                     if not await self._learn(remote, entry, cutoff_ms, read_slots):
                         return False  # retention replaces the page with its entries
                 newest_ms = max(map(self.newest_ms, entries))
-        except RemoteCorrupt:
-            # The records are lost, so nothing more can be learned about them.
-            newest_ms = part.max_timestamp if part.max_timestamp >= 0 else written_ms
+        except RemoteCorrupt as error:
+            if isinstance(error, RemoteGone) and not remote.is_lost(part.end_offset - 1):
+                raise  # a repair may bring back records that are newer than their headers
+            newest_ms = max(part.max_timestamp, 0)
+            # The intact blocks of a damaged object stay readable, whereas a missing object has no records to protect.
+            with suppress(RemoteGone):
+                newest_ms = max(newest_ms, await _written_ms(remote, part, manifest_ms))
         self._times_ms[part] = newest_ms
         return newest_ms < cutoff_ms
 
 
-async def _read_object(remote: Objects, entry: Entry, written_ms: int) -> int:
-    """Return the time of an object's newest record. `written_ms` stands in for unknown times."""
-    newest_ms, batch_count = max(entry.max_timestamp, 0), 0
+async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
+    """Return the time from which an object ages. Raises RemoteError."""
+    newest_ms, batch_count, has_unknown_time = max(entry.max_timestamp, 0), 0, False
     async for header, batch in remote.batches_of(entry):
         if header.lacks_max_timestamp:
             read = partial(newest_record_ms, header, batch)
-            is_tiny = header.size <= _MAX_INLINE_BYTES and not header.compression
-            batch_ms = (
-                read() if is_tiny and header.record_count <= RECORDS_WITHOUT_PAUSE else await in_thread(read)
-            )
-            newest_ms = max(newest_ms, batch_ms if batch_ms >= 0 else written_ms)
+            batch_ms = read() if _is_tiny(header) else await in_thread(read)
+            newest_ms = max(newest_ms, batch_ms)
+            has_unknown_time |= batch_ms < 0
         batch_count += 1
         if batch_count % _BATCHES_PER_TURN == 0:
             await asyncio.sleep(0)
-    return newest_ms
+    return max(newest_ms, await _written_ms(remote, entry, manifest_ms)) if has_unknown_time else newest_ms
+
+
+async def _written_ms(remote: Objects, part: Part, manifest_ms: int) -> int:
+    """Return a time no earlier than the append of a part's records. Raises RemoteError."""
+    modified_ms = await remote.modified_ms(part)
+    return manifest_ms if modified_ms is None else modified_ms + _MODIFIED_RESOLUTION_MS
+
+
+def _is_tiny(header: BatchHeader) -> bool:
+    """Return whether reading a batch costs less than passing it to a thread."""
+    is_short = header.size <= _MAX_INLINE_BYTES and header.record_count <= RECORDS_WITHOUT_PAUSE
+    return is_short and not header.compression

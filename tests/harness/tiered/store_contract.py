@@ -70,7 +70,9 @@ class StoreContract:
             assert await store.get("a/b", 1, 4) == b"ell"
             assert await store.get("a/b", 8, 100) == b"de"
             assert await store.get("a/b", 100, 200) == b""
-            assert (await store.head("a/b")).size == 10
+            info = await store.head("a/b")
+            assert info.size == 10
+            assert info.modified_ms is None or 10**12 < info.modified_ms < 10**13, "the unit is milliseconds"
             await store.put("empty", [])
             assert await store.get("empty") == b""
             await store.close()

@@ -20,6 +20,7 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.config.broker import load
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
+from strandline_broker.log.retention import apply_retention
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.remote import RemoteCorrupt
 from strandline_broker.replica.tier import PartitionTier
@@ -188,6 +189,29 @@ def test_objects_expire_by_their_records_if_headers_lack_times(
         for log_start in (1, 3, 4):
             await asyncio.sleep(90)
             assert partition.log_start_offset == log_start
+        await world.close()
+
+    run(test)
+
+
+@pytest.mark.parametrize("local_retention_ms", [-2, 1], ids=["repairable", "lost"])
+def test_a_missing_object_without_a_time_does_not_stop_retention(
+    monkeypatch: pytest.MonkeyPatch, local_retention_ms: int
+) -> None:
+    monkeypatch.setattr(SegmentName, "with_newest_ms", lambda name, _: name)
+
+    async def test() -> None:
+        world = World(led())
+        log = world.partition.log
+        log.config = LogConfig(retention_ms=200_000, local_retention_ms=local_retention_ms)
+        for _ in range(3):
+            await asyncio.sleep(30)
+            apply_retention(log, LoopClock().now_ms(), log.end_offset)
+        assert (log.start_offset > 0) == (local_retention_ms > 0)
+        del world.bucket.objects[min(key for key in world.bucket.objects if key.endswith(".seg"))]
+        uploaded_end = world.tier.tiered_through
+        await asyncio.sleep(400)
+        assert world.tier.log_start >= uploaded_end > 0
         await world.close()
 
     run(test)
