@@ -27,7 +27,7 @@ write is acknowledged immediately (page cache) or when the flusher reports its s
 
 A task stages three kinds of batches later: those whose records must be validated in a thread, those of a burst that has
 used up its time, and the first batch of a transaction in a partition, which must be verified with the coordinator. The
-connection is muted until then, which preserves the order of its batches. Other connections are unaffected.
+connection is muted until the response, which preserves the order of its batches. Other connections are unaffected.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ import logging
 import struct
 from collections import Counter
 from functools import partial
-from math import ceil
+from math import ceil, inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -261,7 +261,6 @@ class ProduceHandler:
             return HOLD
         now, now_ms = self._clock.monotonic(), self._clock.now_ms()
         operation = ProduceOperation(header.api_version, header.correlation_id, acks, now + timeout_s)
-        self._burst_deadline = burst_deadline = self._burst_deadline or now + _BURST_S
         deferred: list[_DeferredBatch] = []
         any_rejected, pressure = False, self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
@@ -269,6 +268,7 @@ class ProduceHandler:
                 return HOLD
             self._paced = connection
             self._paced_bytes += len(frame)
+        self._burst_deadline = burst_deadline = self._burst_deadline or now + _BURST_S
         by_key = self._replicas.by_key
         for key, parts in request.topics:
             rows: list[ProduceResult] = []
@@ -470,7 +470,9 @@ class ProduceHandler:
         return errors
 
     async def _validate_and_stage(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
-        partition, deadline = deferred.partition, operation.deadline + _VALIDATION_GRACE_S
+        partition = deferred.partition
+        # A producer with acks=0 never retries, so a timeout would lose its records.
+        deadline = operation.deadline + _VALIDATION_GRACE_S if operation.acks else inf
         while True:
             now_ms = self._clock.now_ms()
             batch = deferred.batch

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from types import SimpleNamespace
 
 import pytest
 from tests.harness import virtual_run
@@ -13,6 +14,7 @@ from tests.harness.log.support import make_batch, many_records
 from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import BATCH_RECORDS_MIN, LogConfig
+from strandline_broker.net.connection import HOLD
 from strandline_broker.wire.compression import Compression
 
 
@@ -122,5 +124,34 @@ def test_a_malformed_batch_is_logged_and_counted_but_not_stored(caplog: pytest.L
         assert bench.partitions[0].log.size_bytes == 0
         assert produce.invalid_batches["INVALID_RECORD"] == before + 1
         assert "malformed records" in caplog.text
+
+    virtual_run.run(scenario())
+
+
+def test_a_batch_without_acknowledgement_does_not_time_out_in_validation() -> None:
+    async def scenario() -> None:
+        bench = Bench(LogConfig())
+        large = make_batch(1, size=2 << 20, compression=Compression.ZSTD)
+        pending = bench.send(large, make_batch(3), acks=0)
+        assert pending is not None
+        bench.clock.advance(31)
+        while not pending.done:
+            await asyncio.sleep(0.001)
+        assert [bench.partitions[index].log.end_offset for index in (0, 1)] == [1, 3]
+        assert not bench.connection.closed
+
+    virtual_run.run(scenario())
+
+
+def test_a_held_request_does_not_use_up_the_time_of_the_next_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        bench = Bench()
+        with monkeypatch.context() as patch:
+            patch.setattr(bench.handler, "_quotas", SimpleNamespace(on_produce=True, holds=lambda *_: True))
+            patch.setattr(bench.handler, "end_of_burst", lambda: None)  # a connection skips it after HOLD
+            assert bench.send(make_batch(3)) is HOLD
+        bench.clock.advance(1)
+        bench.send(make_batch(3))
+        assert bench.partitions[0].log.end_offset == 3
 
     virtual_run.run(scenario())
