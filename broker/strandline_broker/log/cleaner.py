@@ -50,6 +50,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline_broker.errors import KafkaError
@@ -481,7 +482,16 @@ def _overdue(dirty: Sequence[Segment], config: LogConfig, now_ms: int) -> bool:
     if config.max_compaction_lag_ms == LONG_MAX:
         return False
     oldest = now_ms - config.max_compaction_lag_ms
-    return any(0 < segment.load_first_timestamp() < oldest for segment in dirty)
+    return any(0 < _first_record_ms(segment) < oldest for segment in dirty)
+
+
+def _first_record_ms(segment: Segment) -> int:
+    """Return the time of a segment's first batch, even if its header lacks the largest timestamp, or else -1."""
+    if (timestamp := segment.load_first_timestamp()) >= 0:
+        return timestamp
+    # A mirror's segment may begin with an empty batch, which has no time.
+    headers = islice(segment.intact_headers(), 2)
+    return next((header.base_timestamp for _, header in headers if header.record_count), timestamp)
 
 
 def dirtiest(candidates: Iterable[Candidate]) -> Candidate | None:

@@ -17,9 +17,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from strandline_broker.errors import TooLargeError
+from strandline_broker.errors import DecodeError, TooLargeError
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.wire.batch import scan_batch
+from strandline_broker.wire.batch import crc_ok, scan_batch
 from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES
 from strandline_broker.wire.scanner import IS_COMPILED
 
@@ -95,7 +95,8 @@ async def first_record(
 ) -> tuple[int, int] | None:
     """Return (timestamp, offset) of a batch's first record at or after both `timestamp_ms` and the offset `floor`.
 
-    `read` returns the whole batch and may run in any thread. Raises DecodeError and any exception of `read`.
+    `read` returns the whole batch and may run in any thread. If the producer wrote records that are malformed or too large
+    to read, they count as having the header's time. Raises DecodeError for a damaged batch, and any exception of `read`.
     """
     record = await _search(header, read, timestamp_ms, floor, header.next_offset)
     return record if record is not None and record[0] >= timestamp_ms else None
@@ -121,13 +122,19 @@ async def _search(
     if header.is_log_append_time:
         if header.record_count == header.last_offset_delta + 1:
             return header.max_timestamp, floor
-        timestamp_ms = (
-            -LONG_MAX - 1
-        )  # all records have the header's time, so the first in the range is wanted
+        # All records have the header's time, so the first in the range is wanted.
+        timestamp_ms = -LONG_MAX - 1
 
     def search(max_bytes: int, pause: Pause) -> tuple[int, int] | None:
-        scanner = scan_batch(read(), max_bytes)
-        scanner.search(timestamp_ms, floor - header.base_offset, end - header.base_offset, pause)
+        batch = read()
+        try:
+            scanner = scan_batch(batch, max_bytes)
+            scanner.search(timestamp_ms, floor - header.base_offset, end - header.base_offset, pause)
+        except DecodeError as error:
+            needs_thread = pause is None and isinstance(error, TooLargeError)
+            if needs_thread or len(batch) < header.size or not crc_ok(memoryview(batch)):
+                raise
+            return header.max_timestamp, floor
         if scanner.max_timestamp_offset_delta < 0:
             return None
         timestamp = header.max_timestamp if header.is_log_append_time else scanner.max_timestamp

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -104,3 +105,17 @@ def test_a_producer_without_timestamps_is_not_idle_at_once(open_log: OpenLog) ->
     append(log, make_batch(1, timestamp=-1, producer=(7, 0, 0)))
     assert log.producers.expire(NOW_MS) == 0
     assert log.producers.expire(NOW_MS + log.producers.expiration_ms) == 1
+
+
+def test_the_maximum_compaction_lag_applies(open_log: OpenLog) -> None:
+    log = open_log(LogConfig(cleanup_policy=frozenset({"compact"}), max_compaction_lag_ms=DAY_MS))
+    replicate_segment(log, batch_at(NOW_MS))
+    assert not candidate(log, None, log.end_offset, NOW_MS + DAY_MS).overdue
+    assert candidate(log, None, log.end_offset, NOW_MS + DAY_MS + 1).overdue
+
+
+def test_a_malformed_batch_does_not_fail_lookups_by_time(open_log: OpenLog) -> None:
+    log = open_log(CONFIG)
+    replicate_segment(log, batch_at(OLD_MS, max_timestamp=OLD_MS), raw_batch(b"noise", 2, NOW_MS))
+    assert asyncio.run(log.offset_for_timestamp(OLD_MS + 1, log.end_offset)) == (NOW_MS, 1, 0)
+    assert asyncio.run(log.max_timestamp(log.end_offset)) == (NOW_MS, 1, 0)
