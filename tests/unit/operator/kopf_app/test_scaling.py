@@ -72,7 +72,7 @@ def test_the_status_names_the_pods_that_scaling_waits_for() -> None:
     assert problem.message == (
         "waiting for the pods of removed brokers to terminate: demo-broker-3, demo-broker-4"
     )
-    assert problem.ready
+    assert not problem.effect.is_unready
     (problem,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
     assert problem.message.endswith(
         "demo-broker-3; they will be recreated, because spec.replicas was raised again"

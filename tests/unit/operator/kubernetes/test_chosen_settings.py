@@ -43,7 +43,7 @@ def test_invalid_broker_settings_are_omitted_and_reported() -> None:
     assert "spec.config" in problems[5]
     (problem,) = outside_problems(blueprint_of_spec({"brokerConfig": wrong}), ())
     assert problem.effect.is_stalled
-    assert problem.ready, "brokers run as before"
+    assert not problem.effect.is_unready, "brokers run as before"
 
 
 def test_the_operator_decides_about_files_and_listeners() -> None:
