@@ -141,7 +141,8 @@ class Drill:
         self.newer_topic: Jobs
         self.resumed_after_s = 0.0
 
-    def outdate_backup(self) -> None:
+    def outdate_backup(self) -> int:
+        """Return the broker whose pod was replaced."""
         shop, load = self.shop, self._load
         leader, _ = shop.demo.victim(load.topic)
         shop.demo.delete_pod(leader)
@@ -152,6 +153,7 @@ class Drill:
         shop.sync_git()
         _results(shop.admin.delete_acls([AclBindingFilter(*BOBS_ACL)]))
         wait_for(shop.has_newer_state, READY_S, "the revocations")
+        return leader.broker_id
 
     @contextlib.contextmanager
     def restoring(self) -> Iterator[None]:
@@ -220,8 +222,14 @@ def shop(cleaned_up: Kube, bucket: Bucket, tmp_path: Path) -> Shop:
 def test_etcd_is_restored(shop: Shop, hooks: Hooks, measured: Measured, tmp_path: Path, case: str) -> None:
     with drill_of(shop, measured, f"etcd-{case}") as drill:
         hooks("etcd-save", str(tmp_path / "etcd.db"))
-        drill.outdate_backup()
-        nodes = {broker.node for broker in shop.demo.brokers()} if case == "stopped" else set()
+        before = shop.demo.brokers()
+        replaced = drill.outdate_backup()
+        nodes = {
+            "running": set(),
+            "stopped": {broker.node for broker in shop.demo.brokers()},
+            # Without a bump, only a restart makes a kubelet notice that the earlier pod is back.
+            "no-bump": {before[replaced].node, shop.demo.broker(replaced).node},
+        }[case]
         for node in nodes:
             hooks("node-off", node)
         with drill.restoring():
