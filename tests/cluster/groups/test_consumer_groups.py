@@ -276,7 +276,9 @@ def test_a_coordinator_that_has_a_successor_stops_before_the_partition_has_a_new
                 await successor.beat(client)
             assert rejection.done()
             assert rejection.result() is ErrorCode.COORDINATOR_NOT_AVAILABLE
-            assert rows(await member.commit(old_client, {0: 9})) == [(0, ErrorCode.COORDINATOR_NOT_AVAILABLE)]
+            # The session expires on both coordinators at about the same time.
+            ((_, code),) = rows(await member.commit(old_client, {0: 9}))
+            assert code in (ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.UNKNOWN_MEMBER_ID)
             assert rows(await member.commit(client, {0: 9})) == [(0, ErrorCode.UNKNOWN_MEMBER_ID)]
             assert await committed(client) == {}
 
