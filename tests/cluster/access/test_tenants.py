@@ -755,7 +755,7 @@ def test_a_restore_gives_each_topic_back_to_its_tenant(tmp_path):
                 for namespace in ("shop", "billing"):
                     site.user(namespace)
                 site.label("shop", kafka="yes")
-                site.topic("shop", "shop.orders", partitions=2 - is_restore)
+                site.topic("shop", "shop.orders", partitions=2 - is_restore, config={"retention.ms": "-1"})
                 await site.settle(2)
                 client = await site.client(SHOP)
                 if not is_restore:
