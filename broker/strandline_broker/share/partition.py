@@ -172,7 +172,7 @@ class SharePartition:
     def set_limits(self, delivery_limit: int, max_in_flight: int) -> None:
         """Change the limits. An available record that has reached a lowered delivery limit gets one more delivery."""
         self._delivery_limit = delivery_limit
-        self._isolate_from = max(2, math.ceil(delivery_limit / 2))
+        self._isolate_from = math.ceil(delivery_limit / 2)
         self._max_in_flight = max_in_flight
 
     @property

@@ -189,9 +189,9 @@ async def test_group_configs_change_the_limits_of_a_loaded_share_partition(q):
     assert acquired(await asyncio.wait_for(waiting, 1)) == [(100, 199, 1)]
     assert await a.acknowledge(Ack(0, 99, RENEW)) is ErrorCode.INVALID_RECORD_STATE
     assert await a.acknowledge(Ack(0, 99, RELEASE)) is NONE
-    assert acquired(await a.fetch()) == [(0, 99, 2)]
-    assert await a.acknowledge(Ack(0, 99, RELEASE)) is NONE
-    assert await q.start_offset() == 100
+    assert acquired(await a.fetch()) == [(0, 0, 2)], "the last attempt has one record"
+    assert await a.acknowledge(Ack(0, 0, RELEASE)) is NONE
+    assert await q.start_offset() == 1
 
 
 def test_configs_that_an_older_broker_would_ignore_are_rejected(tmp_path, monkeypatch):
