@@ -207,45 +207,47 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || self.all(k, k in ['cleanup.policy', 'compression.gzip.level',
                         'compression.lz4.level', 'compression.type', 'compression.zstd.level', 'delete.retention.ms',
-                        'file.delete.delay.ms', 'flush.messages', 'flush.ms', 'follower.replication.throttled.replicas',
-                        'index.interval.bytes', 'internal.segment.bytes', 'leader.replication.throttled.replicas',
-                        'local.retention.bytes', 'local.retention.ms', 'max.compaction.lag.ms',
-                        'max.decompressed.message.bytes', 'max.message.bytes', 'message.timestamp.after.max.ms',
-                        'message.timestamp.before.max.ms', 'message.timestamp.type', 'min.cleanable.dirty.ratio',
-                        'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted', 'mirror.source',
-                        'preallocate', 'remote.log.copy.disable', 'remote.log.delete.on.disable',
-                        'remote.storage.enable', 'retention.bytes', 'retention.ms', 'segment.bytes',
-                        'segment.index.bytes', 'segment.jitter.ms', 'segment.ms', 'unclean.leader.election.enable'])
+                        'errors.deadletterqueue.group.enable', 'file.delete.delay.ms', 'flush.messages', 'flush.ms',
+                        'follower.replication.throttled.replicas', 'index.interval.bytes', 'internal.segment.bytes',
+                        'leader.replication.throttled.replicas', 'local.retention.bytes', 'local.retention.ms',
+                        'max.compaction.lag.ms', 'max.decompressed.message.bytes', 'max.message.bytes',
+                        'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
+                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
+                        'mirror.source', 'preallocate', 'remote.copy.lag.bytes', 'remote.copy.lag.ms',
+                        'remote.log.copy.disable', 'remote.log.delete.on.disable', 'remote.storage.enable',
+                        'retention.bytes', 'retention.ms', 'segment.bytes', 'segment.index.bytes', 'segment.jitter.ms',
+                        'segment.ms', 'unclean.leader.election.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         unknown config name; Kafka's documentation of topic configurations has them all
                       messageExpression: >-
                         [self.filter(k, !(k in ['cleanup.policy', 'compression.gzip.level', 'compression.lz4.level',
-                        'compression.type', 'compression.zstd.level', 'delete.retention.ms', 'file.delete.delay.ms',
-                        'flush.messages', 'flush.ms', 'follower.replication.throttled.replicas', 'index.interval.bytes',
-                        'internal.segment.bytes', 'leader.replication.throttled.replicas', 'local.retention.bytes',
-                        'local.retention.ms', 'max.compaction.lag.ms', 'max.decompressed.message.bytes',
-                        'max.message.bytes', 'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms',
-                        'message.timestamp.type', 'min.cleanable.dirty.ratio', 'min.compaction.lag.ms',
-                        'min.insync.replicas', 'mirror.promoted', 'mirror.source', 'preallocate',
+                        'compression.type', 'compression.zstd.level', 'delete.retention.ms',
+                        'errors.deadletterqueue.group.enable', 'file.delete.delay.ms', 'flush.messages', 'flush.ms',
+                        'follower.replication.throttled.replicas', 'index.interval.bytes', 'internal.segment.bytes',
+                        'leader.replication.throttled.replicas', 'local.retention.bytes', 'local.retention.ms',
+                        'max.compaction.lag.ms', 'max.decompressed.message.bytes', 'max.message.bytes',
+                        'message.timestamp.after.max.ms', 'message.timestamp.before.max.ms', 'message.timestamp.type',
+                        'min.cleanable.dirty.ratio', 'min.compaction.lag.ms', 'min.insync.replicas', 'mirror.promoted',
+                        'mirror.source', 'preallocate', 'remote.copy.lag.bytes', 'remote.copy.lag.ms',
                         'remote.log.copy.disable', 'remote.log.delete.on.disable', 'remote.storage.enable',
                         'retention.bytes', 'retention.ms', 'segment.bytes', 'segment.index.bytes', 'segment.jitter.ms',
                         'segment.ms', 'unclean.leader.election.enable']))[0]].map(k, 'unknown config name: ' + k +
                         [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or
-                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'file':
-                        'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms', 'foll':
-                        'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
-                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas', 'loca':
+                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'erro':
+                        'errors.deadletterqueue.group.enable', 'file': 'file.delete.delay.ms', 'flus': 'flush.messages
+                        or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes',
+                        'inte': 'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas', 'loca':
                         'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
                         max.decompressed.message.bytes or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
                         message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
                         or min.compaction.lag.ms or min.insync.replicas', 'mirr': 'mirror.promoted or mirror.source',
-                        'prea': 'preallocate', 'remo': 'remote.log.copy.disable or remote.log.delete.on.disable or
-                        remote.storage.enable', 'rete': 'retention.bytes or retention.ms', 'segm': 'segment.bytes or
-                        segment.index.bytes or segment.jitter.ms or segment.ms', 'uncl':
-                        'unclean.leader.election.enable'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
-                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        'prea': 'preallocate', 'remo': 'remote.copy.lag.bytes or remote.copy.lag.ms or
+                        remote.log.copy.disable or remote.log.delete.on.disable or remote.storage.enable', 'rete':
+                        'retention.bytes or retention.ms', 'segm': 'segment.bytes or segment.index.bytes or
+                        segment.jitter.ms or segment.ms', 'uncl': 'unclean.leader.election.enable'}].map(h, h.exists(p,
+                        k.startsWith(p)) ? ' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -301,6 +303,14 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         delete.retention.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('errors.deadletterqueue.group.enable' in self) ||
+                        [string(self['errors.deadletterqueue.group.enable']).replace(' ', '')].all(x, x.lowerAscii() in
+                        ['true', 'false'])
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        errors.deadletterqueue.group.enable: write true or false, in quotes
                     - rule: >-
                         oldSelf.orValue({}) == self || !('file.delete.delay.ms' in self) ||
                         [string(self['file.delete.delay.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
@@ -561,6 +571,38 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         preallocate: write true or false, in quotes
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('remote.copy.lag.bytes' in self) ||
+                        [string(self['remote.copy.lag.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -1.0 <= n && n <=
+                        9.223372036854776e+18)))))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        remote.copy.lag.bytes: write bytes, or a size such as 64MiB (steps of 1024) or 1GB (steps of
+                        1000); at least -1
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('remote.copy.lag.ms' in self) ||
+                        [string(self['remote.copy.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        remote.copy.lag.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least -1
                     - rule: >-
                         oldSelf.orValue({}) == self || !('remote.log.copy.disable' in self) ||
                         [string(self['remote.log.copy.disable']).replace(' ', '')].all(x, x.lowerAscii() in ['true',

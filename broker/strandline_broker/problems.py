@@ -47,6 +47,8 @@ class Kind(StrEnum):
     """Another operation on the bucket keeps failing, such as a deletion, a listing or a read."""
     SHARE_PARTITION_BLOCKED = "SharePartitionBlocked"
     """A share group waits for records that cannot be read."""
+    DEAD_LETTERS_BLOCKED = "DeadLettersBlocked"
+    """A share group cannot write to its dead-letter topic."""
     BUCKET_IS_NEWER = "BucketIsNewer"
     """Another copy of this cluster has written to the bucket, so this cluster leaves the bucket unchanged."""
     SUPERSEDED = "Superseded"

@@ -344,6 +344,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    DEAD_LETTERS_BLOCKED = (
+        "DeadLettersBlocked",
+        "Make the dead-letter topic writable, or unset the group's errors.deadletterqueue.topic.name to drop the records.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     SHARE_PARTITION_BLOCKED = (
         "SharePartitionBlocked",
         "Bring the records back, or move the share group's start offset past them.",

@@ -299,6 +299,13 @@ TABLE = (
         minimum=0,
     ),
     TopicConfig(
+        "errors.deadletterqueue.group.enable",
+        ConfigType.BOOLEAN,
+        "false",
+        "Whether share groups may write dead letters to this topic. Its own records never produce dead letters.",
+        per_topic=True,
+    ),
+    TopicConfig(
         "file.delete.delay.ms",
         ConfigType.LONG,
         "60000",
@@ -472,6 +479,22 @@ TABLE = (
         "false",
         "Has no effect, because segment files grow as data arrives.",
         broker_synonyms=("log.preallocate",),
+        supported=False,
+    ),
+    TopicConfig(
+        "remote.copy.lag.bytes",
+        ConfigType.LONG,
+        "-1",
+        "Has no effect, because a delayed upload would leave records out of a restore.",
+        minimum=-1,
+        supported=False,
+    ),
+    TopicConfig(
+        "remote.copy.lag.ms",
+        ConfigType.LONG,
+        "0",
+        "Has no effect, because a delayed upload would leave records out of a restore.",
+        minimum=-1,
         supported=False,
     ),
     TopicConfig(

@@ -11,7 +11,7 @@ from strandline_tiered.envelope import FormatError
 Range: TypeAlias = tuple[int, int, int, int]
 """The first offset, the last offset, Kafka's number of the delivery state, and the delivery count."""
 
-_RANGE = re.compile(r"([0-9]{1,18})-([0-9]{1,18}):([024]):([0-9]{1,5})")
+_RANGE = re.compile(r"([0-9]{1,18})-([0-9]{1,18}):([0234]):([0-9]{1,5})")
 _EPOCH = re.compile(r"([0-9]{1,10})@([0-9]{1,18})")
 
 

@@ -227,6 +227,13 @@ class Access:
         permissions = self.permissions(connection)
         return permissions is None or permissions.may(permission, name)
 
+    def allows_on_topic(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
+        """Return whether the broker may perform an operation on behalf of a principal that is not connected."""
+        if not self.enabled:
+            return True
+        assert self._authorizer is not None, "it is enabled"
+        return self._authorizer.allows(principal, host, operation, ResourceType.TOPIC, topic)
+
     def login_rejection(self, name: str) -> str:
         """Return instructions for a ServiceAccount that has no permissions at all, or an empty string.
 

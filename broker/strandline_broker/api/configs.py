@@ -31,6 +31,7 @@ from strandline_broker.api.authorization import (
     DESCRIBE_CLUSTER_CONFIGS,
     DESCRIBE_GROUP_CONFIGS,
     DESCRIBE_TOPIC_CONFIGS,
+    WRITE_TOPIC,
     AccessRequirement,
 )
 from strandline_broker.api.changes import (
@@ -47,12 +48,13 @@ from strandline_broker.api.changes import (
 )
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import check_min_isr
-from strandline_broker.cluster import group_config
-from strandline_broker.cluster.group_config import GROUP_CONFIGS
+from strandline_broker.cluster import dead_letters, group_config
+from strandline_broker.cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_cluster import broker_config, tenancy, topic_config
+from strandline_cluster.acl import normal_host
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
-from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.formats import FORMAT_6, FORMAT_7
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.mirroring import (
     MIRROR_PROMOTED,
@@ -245,7 +247,7 @@ async def alter(
             await asyncio.sleep(0)  # yield to other connections between resources
             try:
                 authorize_config(broker, connection, change.resource_type, change.resource_name, alter=True)
-                await _alter(broker, change, validate_only=validate_only)
+                await _alter(broker, connection, change, validate_only=validate_only)
             except KafkaError as error:
                 return _row(change, error)
             return _row(change, KafkaError(ErrorCode.NONE))
@@ -253,7 +255,9 @@ async def alter(
     return list(await asyncio.gather(*(alter_one(change) for change in changes)))
 
 
-async def _alter(broker: BrokerApi, change: ConfigChange, *, validate_only: bool) -> None:
+async def _alter(
+    broker: BrokerApi, connection: Connection, change: ConfigChange, *, validate_only: bool
+) -> None:
     change.check()
     name = change.resource_name
     match change.resource_type:
@@ -265,11 +269,11 @@ async def _alter(broker: BrokerApi, change: ConfigChange, *, validate_only: bool
         case ResourceType.BROKER:
             check_broker_name(name, broker.config.broker_id)
             key = str(int(name)) if name else ALL_BROKERS
-            await _alter_state(broker, change, BROKER_SECTION, key, validate_only=validate_only)
+            await _alter_state(broker, connection, change, BROKER_SECTION, key, validate_only=validate_only)
         case ResourceType.GROUP:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Default group resources are not allowed.")
-            await _alter_state(broker, change, GROUP_SECTION, name, validate_only=validate_only)
+            await _alter_state(broker, connection, change, GROUP_SECTION, name, validate_only=validate_only)
         case _:
             raise unsupported(change.resource_type)
 
@@ -404,14 +408,26 @@ def _is_seen(
 
 
 async def _alter_state(
-    broker: BrokerApi, change: ConfigChange, section: str, key: str, *, validate_only: bool
+    broker: BrokerApi,
+    connection: Connection,
+    change: ConfigChange,
+    section: str,
+    key: str,
+    *,
+    validate_only: bool,
 ) -> None:
     topics.check_admin(broker.view, "change configurations")
     check_group_name(section, key)
 
     def decide(old: Mapping[str, str]) -> dict[str, str]:
         if section == GROUP_SECTION:
-            return _group_configs(broker, change, old)
+            author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
+            new = _group_configs(broker, change, {name: old[name] for name in old if name not in author})
+            if any(step.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for step in change.steps):
+                _check_dead_letters(broker, connection, change, new)
+                host = normal_host(connection.peer[0])
+                author = {dead_letters.PRINCIPAL: connection.principal, dead_letters.HOST: host}
+            return new | author if new.get(DEAD_LETTER_TOPIC) else new
         return _broker_configs(broker, change, old, one_broker=key != ALL_BROKERS)
 
     if validate_only:
@@ -431,6 +447,29 @@ def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, st
         return group_config.validate(new, broker.config.share_lock_range_ms)
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
+
+
+def _check_dead_letters(
+    broker: BrokerApi, connection: Connection, change: ConfigChange, new: Mapping[str, str]
+) -> None:
+    """Raise KafkaError unless the client may give a group these settings. As in Kafka, the topic need not exist yet."""
+    view = broker.view
+    assigned = {step.name for step in change.steps} & {DEAD_LETTER_TOPIC, DEAD_LETTER_COPY} & new.keys()
+    if assigned and view.format_version < FORMAT_7:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{max(assigned)} requires that all brokers are upgraded.")
+    if not (name := new.get(DEAD_LETTER_TOPIC)):
+        return
+    if broker.access.denial(connection, WRITE_TOPIC, name) is not None:
+        raise KafkaError(
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+            f"Dead letters require the permission Write on the topic {name}.",
+        )
+    topic, tenants = view.topic_by_name(name), tenancy.recorded_tenants(view.state)
+    config = topic.config if topic is not None else {}
+    if reason := dead_letters.unsuitability(tenants, change.resource_name, name, config):
+        raise KafkaError(
+            ErrorCode.INVALID_CONFIG, str(GROUP_CONFIGS[DEAD_LETTER_TOPIC].invalid_value(name, reason))
+        )
 
 
 def _broker_configs(

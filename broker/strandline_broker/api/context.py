@@ -377,6 +377,10 @@ class BrokerApi(Protocol):
         """
         ...
 
+    def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:
+        """Return how many records a share group has dropped here. None means unknown, or that another broker leads."""
+        ...
+
     def replica(self, topic: str, index: int) -> PartitionHandle:
         """Return a local replica, whether leader or follower. Raises KafkaError as `partition` does."""
         ...

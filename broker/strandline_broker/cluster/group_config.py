@@ -2,8 +2,9 @@
 
 They are stored in `ClusterState.groupConfigs` by group id. The Kafka admin API describes and alters them.
 
-Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`; Kafka 4.3 for `FORMAT_6_CONFIGS`.
-The limits are the defaults of Kafka's broker settings, such as `group.consumer.min.session.timeout.ms`.
+Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`; Kafka 4.3 for `FORMAT_6_CONFIGS`,
+and 4.4 for dead letters. The limits are the defaults of Kafka's broker settings, such as
+`group.consumer.min.session.timeout.ms`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from dataclasses import replace
 from strandline_cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
 from strandline_cluster.topic_config import TopicConfig as ConfigKey
 
-__all__ = ["FORMAT_6_CONFIGS", "GROUP_CONFIGS", "effective", "validate"]
+DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
+DROPPED_PREFIX = "strandline.dropped."
+"""Followed by `TOPIC-PARTITION`, this is the key under which DescribeConfigs reports a share group's dropped records."""
 
 _BY_DURATION = re.compile(
     r"by_duration:P(?=.)([0-9]{1,18}D)?(T(?=.)([0-9]{1,18}H)?([0-9]{1,18}M)?([0-9]{1,18}(\.[0-9]{1,9})?S)?)?",
@@ -68,6 +72,19 @@ def _heartbeat_interval(kind: str) -> ConfigKey:
 _TABLE = (
     _heartbeat_interval("consumer"),
     _session_timeout("consumer"),
+    ConfigKey(
+        DEAD_LETTER_COPY,
+        ConfigType.BOOLEAN,
+        "false",
+        "Whether a dead letter has the key and the value of the failed record.",
+    ),
+    ConfigKey(
+        DEAD_LETTER_TOPIC,
+        ConfigType.STRING,
+        "",
+        "Topic that gets a dead letter for each record that a share group rejects or delivers too often.",
+        pattern=(r"[a-zA-Z0-9._-]{1,249}", "the name of a topic, such as dlq.jobs"),
+    ),
     ConfigKey(
         _AUTO_OFFSET_RESET,
         ConfigType.STRING,

@@ -7,8 +7,10 @@ markers, empty batches and, with `read_committed`, aborted batches are left out 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import struct
+from bisect import bisect_left
 from collections import defaultdict
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -16,7 +18,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.replica.remote import RemoteError
 from strandline_broker.seams.disk import FileSlice, is_out_of_descriptors
+from strandline_broker.share.letters import SourceBatches
 from strandline_broker.wire.batch import (
     CONTROL_FLAG,
     HEADER_SIZE,
@@ -42,6 +46,7 @@ if TYPE_CHECKING:
 MAX_BATCHES: Final = 20_000
 """Most batches that one fetch examines in one partition. A read from the bucket has fewer."""
 REMOTE_READ_BYTES: Final = 1 << 20
+_REMOTE_TIMEOUT_S: Final = 30.0
 _CHUNK_BYTES: Final = 16 << 10
 _ABORTED_LOOKAHEAD: Final = 10_000
 """Number of offsets that one lookup of aborted transactions covers."""
@@ -125,6 +130,22 @@ def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int)
             raise CorruptBatch(segment.path, position, f"the batch at offset {offset} is damaged")
         yield batch
         offset = end
+
+
+def _select(
+    batches: Iterator[_Batch], read: Callable[[int, int], bytes | memoryview], offsets: Sequence[int]
+) -> SourceBatches:
+    """Copy the batches that contain any of the ascending `offsets`, from about `REMOTE_READ_BYTES` of the log."""
+    selected, end, scanned_bytes = [], offsets[0], 0
+    for base, end, position, size, is_data in batches:
+        if is_data and bisect_left(offsets, base) < bisect_left(offsets, end):
+            selected.append(bytes(read(size, position)))
+        scanned_bytes += size
+        if scanned_bytes >= REMOTE_READ_BYTES:
+            break
+    if end <= offsets[0]:
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"no batch was found for offset {offsets[0]}")
+    return SourceBatches(selected, end)
 
 
 class _Cursor:
@@ -234,6 +255,43 @@ class PartitionReader:
             if is_out_of_descriptors(error):
                 return [], []  # other responses hold all descriptors; the client will fetch again
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._partition!r}: {error}") from error
+
+    async def read_batches(self, offsets: Sequence[int]) -> SourceBatches:
+        """Return the batches for the first of some ascending offsets that were delivered. Raises KafkaError."""
+        partition, first, end = self._partition, offsets[0], offsets[-1] + 1
+        if first < partition.log_start_offset:
+            return SourceBatches((), partition.log_start_offset)
+        if partition.tier is not None and partition.tier.holds(first):
+            return await self._read_remote_batches(offsets)
+        try:
+            if (location := self._locate(first)) is None:
+                return SourceBatches((), end)  # compaction has removed the last batches of the log
+            segment, position = location
+            read = segment.file_to_send.pread
+            batches = _scan(read, (position, segment.size), end, None, segment.path)
+            return _select(_checked(batches, partition.log, segment, first), read, offsets)
+        except CorruptBatch as error:
+            partition.log.report_damage(first)
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
+        except OSError as error:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
+
+    async def _read_remote_batches(self, offsets: Sequence[int]) -> SourceBatches:
+        tier = self._partition.tier
+        if tier is None or tier.remote is None:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the bucket's manifest is not loaded")
+
+        def read(length: int, position: int) -> memoryview:
+            return data[position : position + length]
+
+        try:
+            async with asyncio.timeout(_REMOTE_TIMEOUT_S):
+                data = memoryview(await tier.remote.read(offsets[0], REMOTE_READ_BYTES))
+            return _select(_scan(read, (0, len(data)), offsets[-1] + 1, None, "the bucket"), read, offsets)
+        except (RemoteError, CorruptBatch, TimeoutError) as error:
+            text = f"the bucket does not return offset {offsets[0]}"
+            self._log.log(logging.WARNING, "bucket", f"{self._partition!r}: {text}: {error!r}")
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, text) from error
 
     def _acquire_local(
         self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool

@@ -1,4 +1,4 @@
-"""The share partitions that this broker has loaded. Each stays only while a session, a lock or a write needs it."""
+"""The share partitions that this broker has loaded. Each stays only while a session, lock, write or letter needs it."""
 
 from __future__ import annotations
 

@@ -24,6 +24,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.delivery.batches import PartitionReader
+from strandline_broker.delivery.dead_letters import CONCURRENT_TURNS, DeadLetterWriter
 from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.problems import Kind
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.delivery.producer import BrokerProducer
     from strandline_broker.limits import RateLimitedLog
     from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState, ShareStateStore
     from strandline_broker.wire.fetch import Part
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
+    from strandline_cluster.acl import Operation
     from strandline_cluster.view import ClusterView
 
 LEASE_S: Final = 0.5
@@ -78,6 +81,10 @@ class Environment:
     loop: asyncio.AbstractEventLoop
     log: RateLimitedLog
     problems: Problems
+    producer: BrokerProducer
+    allows_on_topic: Callable[[str, str, Operation, str], bool]
+    """Decides by a principal, its host, an operation and a topic's name."""
+    letter_turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(CONCURRENT_TURNS))
     counters: DeliveryCounters = field(default_factory=DeliveryCounters)
 
     def group_configs(self, group_id: str) -> Mapping[str, str]:
@@ -141,6 +148,7 @@ class SharePartitionLeader:
         self._env = env
         self._owner = owner
         self._reader = PartitionReader(partition, env.remote_reads, self, env.log)
+        self._letters = DeadLetterWriter(self, self._reader, env)
         self._state: SharePartition | None = None
         self._epochs: tuple[EpochStart, ...] = ()
         self._counted_ranges = self._session_count = 0
@@ -255,8 +263,12 @@ class SharePartitionLeader:
         end = partition.last_stable_offset if committed else partition.high_watermark
         if offset is not None and offset < end:
             return offset
-        self.request_lease(self._env.loop.time() - VERIFY_INTERVAL_S)
+        self.verify_state()
         return None
+
+    def verify_state(self) -> None:
+        """Check whether the stored state was reset or deleted, unless a recent write has done so."""
+        self.request_lease(self._env.loop.time() - VERIFY_INTERVAL_S)
 
     def request_lease(self, arrived_at: float) -> bool:
         """Return whether a fetch that arrived at this time may get records. If not, it is woken when it may."""
@@ -364,6 +376,22 @@ class SharePartitionLeader:
         )
         self._env.log.log(logging.WARNING, "delivery-limit", text)
 
+    def finish_archiving(self, offsets: Sequence[int], *, has_letters: bool) -> None:
+        """Archive offsets whose dead letters are committed, or whose group no longer has a dead-letter topic."""
+        if self._state is None:
+            return
+        self._state.finish_archiving(offsets)
+        if has_letters:
+            self._env.counters.dead_letters += len(offsets)
+        else:
+            self._owner.count_dropped(self, len(offsets))
+            text = (
+                f"share group {quoted(self.key.group_id)} drops {len(offsets)} of the offsets {offsets[0]} to "
+                f"{offsets[-1]} of {self.partition.topic}-{self.partition.index}, because dead letters were disabled"
+            )
+            self._env.log.log(logging.WARNING, "letters-disabled", text)
+        self._proceed()
+
     # -- calls to the share coordinator --------------------------------------------------------------------------------
 
     def _proceed(self) -> None:
@@ -372,7 +400,7 @@ class SharePartitionLeader:
         self._count_ranges()
         if self.is_closed or self._is_calling or self._pause is not None:
             return
-        is_unused = self._session_count == 0
+        is_unused = self._session_count == 0 and (state is None or not state.archiving_count)
         if is_unused and (state is None or (self.error is not None and not self._unwritten)):
             self.close(None)
         elif state is None:
@@ -413,7 +441,9 @@ class SharePartitionLeader:
             max_in_flight=max_in_flight,
             counters=env.counters,
             on_limit=self._report_dropped,
+            needs_letters=self._letters.is_enabled,
         )
+        self._letters.start(self._state)
         self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
 
     def _loaded(self, call: asyncio.Future[None]) -> None:
@@ -455,6 +485,7 @@ class SharePartitionLeader:
         if not self._finish_call(call):
             return
         state.commit_update(update)
+        self._letters.start(state)
         self._count_ranges()
         self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
         self._wants_lease = False  # the fetches that the new lease does not cover request another
@@ -516,6 +547,7 @@ class SharePartitionLeader:
         for pending in (self._lock_timer, self._pause, self._loading):
             if pending is not None:
                 pending.cancel()
+        self._letters.close()
         self._count_ranges()
         self._clear_read_failures()
         self._owner.remove(self)

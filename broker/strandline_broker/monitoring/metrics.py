@@ -579,8 +579,14 @@ _SHARE: Final[tuple[_Row[DeliveryCounters], ...]] = (
     _Row(
         "strandline_share_delivery_limit_records",
         _COUNTER,
-        "Records that were archived unprocessed, because they reached a share group's delivery limit.",
+        "Records that were dropped without a dead letter, because they reached a share group's delivery limit.",
         lambda share: share.archived_at_limit,
+    ),
+    _Row(
+        "strandline_share_dead_letters",
+        _COUNTER,
+        "Dead letters that were written for records which a share group rejected or delivered too often.",
+        lambda share: share.dead_letters,
     ),
 )
 

@@ -546,10 +546,23 @@ class Broker:
         """Return the handler of share consumers. Its code is loaded on first use."""
         if self.share_delivery is None:
             from strandline_broker.api.share_delivery.service import ShareDelivery
+            from strandline_broker.delivery.producer import BrokerProducer
 
+            producer = BrokerProducer(
+                self.replicas, self.disk_watch.pressure, self.replication.fetchers.connect, self.clock
+            )
             remote_reads = self.handlers.fetch.remote_reads
-            self.share_delivery = ShareDelivery(self, self.config, self.replicas, remote_reads)
+            self.share_delivery = ShareDelivery(self, self.config, self.replicas, remote_reads, producer)
         return self.share_delivery
+
+    def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:
+        """See `BrokerApi.dropped_records`."""
+        partition = self.replicas.find(topic, index)
+        if partition is None or not partition.is_leader:
+            return None
+        if self.share_delivery is None:
+            return 0
+        return self.share_delivery.partitions.deliveries(group_id, (partition.topic_id, index))[1]
 
     async def _listen(self) -> None:
         self._endpoints = await Endpoints.open(

@@ -6,6 +6,8 @@
                   │                                          │
                   └──not for consumers──▶ ARCHIVED ◀──rejected, a gap, or released at the delivery limit
 
+With a dead-letter topic, a record that is rejected or reaches the limit is ARCHIVING until its letter is written.
+
 The ranges cover `[start_offset, end_offset)` without holes. Records from `end_offset` on have never been delivered.
 
 A change takes effect in memory at once and is never rolled back, because a write that failed may still be committed. The
@@ -32,7 +34,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.share.lineage import with_epochs
-from strandline_broker.share.state import DeliveryState, EpochStart, ShareState, StateBatch
+from strandline_broker.share.state import COMPLETE_STATES, DeliveryState, EpochStart, ShareState, StateBatch
 
 if TYPE_CHECKING:
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
@@ -45,6 +47,7 @@ It keeps the ranges of the largest window within the limit of the share coordina
 _AVAILABLE: Final = DeliveryState.AVAILABLE
 _ACQUIRED: Final = DeliveryState.ACQUIRED
 _ACKNOWLEDGED: Final = DeliveryState.ACKNOWLEDGED
+_ARCHIVING: Final = DeliveryState.ARCHIVING
 _ARCHIVED: Final = DeliveryState.ARCHIVED
 _EQUAL_BYTES: Final = re.compile(rb"(.)\1*", re.DOTALL)
 _END: Final = attrgetter("end")
@@ -77,6 +80,8 @@ class DeliveryCounters:
     """Indexed by `AcknowledgeType`."""
     lock_expiries: int = 0
     archived_at_limit: int = 0
+    """Only those without a dead letter."""
+    dead_letters: int = 0
 
 
 @dataclass(slots=True)
@@ -146,21 +151,28 @@ class SharePartition:
         max_in_flight: int,
         counters: DeliveryCounters,
         on_limit: Callable[[int, int], None] | None = None,
+        needs_letters: Callable[[], bool] = lambda: False,
     ) -> None:
         """Continue from a stored state, which must have a start offset.
 
-        `on_limit` gets the first and the last offset of each range that is archived at the delivery limit.
+        `on_limit` gets the first and the last offset of each range that is dropped at the delivery limit.
+        `needs_letters` returns whether records get a dead letter instead.
         """
         self._state_epoch, self._generation = stored.state_epoch, stored.generation
         self.set_limits(delivery_limit, max_in_flight)
         self._counters = counters
         self._on_limit = on_limit
+        self._needs_letters = needs_letters
+        self.archiving_count = 0
+        """The number of offsets that wait for a dead letter."""
         self.start_offset = self.end_offset = stored.start_offset
         self._ranges: list[_Range] = []
         for first, last, state, delivery_count in stored.batches:
             if first > self.end_offset:
                 self._append(first, _AVAILABLE, 0)
             self._append(last + 1, state, delivery_count)
+            if state == _ARCHIVING:
+                self.archiving_count += last + 1 - first
         # The end of the offsets that the stored state, with the pending changes, describes.
         self._described_end = self.end_offset
         self._next_version = 1
@@ -288,8 +300,9 @@ class SharePartition:
         runs = list(_runs(batches, self.start_offset))
         for first, end, kind in runs:
             for entry in self._overlapping(first, end):
+                state = _ARCHIVED if entry.state is _ARCHIVING else entry.state
                 if entry.member_id != member_id or (
-                    entry.state is not _ACQUIRED and entry.state is not self._state_after(kind, entry)
+                    state is not _ACQUIRED and state is not self._state_after(kind, entry)
                 ):
                     raise KafkaError(
                         ErrorCode.INVALID_RECORD_STATE,
@@ -350,7 +363,10 @@ class SharePartition:
 
     def _end_delivery(self, entry: _Range, kind: int) -> None:
         state = self._state_after(kind, entry)
-        if state is not _STATE_AFTER[kind]:
+        if state is _ARCHIVED and kind != AcknowledgeType.GAP and self._needs_letters():
+            state = _ARCHIVING
+            self.archiving_count += entry.end - entry.first
+        elif state is not _STATE_AFTER[kind]:
             self._counters.archived_at_limit += entry.end - entry.first
             if self._on_limit is not None:
                 self._on_limit(entry.first, entry.end - 1)
@@ -361,6 +377,27 @@ class SharePartition:
         entry.version = self._changed_version = self._next_version
         self._described_end = max(self._described_end, entry.end)
 
+    # -- dead letters --------------------------------------------------------------------------------------------------
+
+    def due_letters(self, max_count: int) -> dict[int, int]:
+        """Return the delivery counts of the lowest offsets whose state ARCHIVING is committed, in ascending order."""
+        delivery_counts: dict[int, int] = {}
+        for entry in self._ranges:
+            if entry.state is _ARCHIVING and entry.version <= self._committed_version:
+                end = min(entry.end, entry.first + max_count - len(delivery_counts))
+                delivery_counts |= dict.fromkeys(range(entry.first, end), entry.delivery_count)
+                if len(delivery_counts) == max_count:
+                    break
+        return delivery_counts
+
+    def finish_archiving(self, offsets: Sequence[int]) -> None:
+        """Archive offsets that `due_letters` has returned."""
+        for offset in offsets:
+            (entry,) = self._cut(offset, offset + 1)
+            assert entry.state is _ARCHIVING, "nothing else ends this state"
+            self._change(entry, _ARCHIVED)
+        self.archiving_count -= len(offsets)
+
     # -- storing -------------------------------------------------------------------------------------------------------
 
     def begin_update(self, epochs_below: EpochLookup) -> ShareState:
@@ -370,7 +407,7 @@ class SharePartition:
         batches: list[StateBatch] = []
         for entry in self._overlapping(start_offset, self.end_offset):
             state, count, first = entry.state, entry.delivery_count, entry.first
-            if state >= _ACKNOWLEDGED:
+            if state in COMPLETE_STATES:
                 complete_count += entry.end - first
             if entry.version > self._committed_version:
                 if batches and batches[-1][1:] == (first - 1, state, count):
@@ -390,7 +427,7 @@ class SharePartition:
 
     def _done_until(self) -> int:
         for entry in self._ranges:
-            if entry.state < _ACKNOWLEDGED:
+            if entry.state not in COMPLETE_STATES:
                 return entry.first
         return self.end_offset
 
@@ -490,7 +527,7 @@ def truncated(state: ShareState, end: int, epochs_below: EpochLookup) -> ShareSt
         for batch in state.batches
         if batch.first_offset < end
     ]
-    complete_count = sum(last - first + 1 for first, last, kind, _ in batches if kind >= _ACKNOWLEDGED)
+    complete_count = sum(last - first + 1 for first, last, kind, _ in batches if kind in COMPLETE_STATES)
     kept = state._replace(
         start_offset=min(state.start_offset, end),
         delivery_complete_count=min(complete_count, _MAX_INT32),

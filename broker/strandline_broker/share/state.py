@@ -35,7 +35,13 @@ class DeliveryState(IntEnum):
     AVAILABLE = 0
     ACQUIRED = 1
     ACKNOWLEDGED = 2
+    ARCHIVING = 3
+    """The record is never delivered again, but its dead letter may not be written yet. Since format 7."""
     ARCHIVED = 4
+
+
+COMPLETE_STATES: Final = frozenset({DeliveryState.ACKNOWLEDGED, DeliveryState.ARCHIVED})
+"""The states that the start offset may pass."""
 
 
 class StateBatch(NamedTuple):

@@ -172,6 +172,15 @@ groups:
           summary: "A share group waits for records of {{ $labels.topic }} that cannot be read"
           description: "status.problems of the Cluster has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#sharepartitionblocked
+      - alert: StrandlineDeadLettersBlocked
+        expr: sum by (namespace, topic) (strandline_problems{reason="DeadLettersBlocked"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A share group cannot write the dead letters for {{ $labels.topic }}"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#deadlettersblocked
       - alert: StrandlineBucketIsNewer
         expr: sum by (namespace) (strandline_problems{reason="BucketIsNewer"}) > 0
         for: 1m

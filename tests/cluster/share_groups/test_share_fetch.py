@@ -227,14 +227,14 @@ def test_records_that_reach_the_delivery_limit_are_logged(tmp_path, caplog):
         async with queue(tmp_path, group_share_delivery_count_limit="2") as q:
             await q.produce(3)
             a = await q.worker()
-            for _ in range(2):
+            for last in (2, 0):
                 await a.fetch()
                 assert "delivery limit" not in caplog.text
-                assert await a.acknowledge(Ack(0, 2, RELEASE)) is NONE
+                assert await a.acknowledge(Ack(0, last, RELEASE)) is NONE
 
     run(scenario())
     assert (
-        "share group 'g' drops offsets 0 to 2 of t-0, because they reached the delivery limit" in caplog.text
+        "share group 'g' drops offsets 0 to 0 of t-0, because they reached the delivery limit" in caplog.text
     )
 
 

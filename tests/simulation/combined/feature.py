@@ -16,6 +16,7 @@ from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan, Transa
 from strandline_cluster.acl import Permission
 
 if TYPE_CHECKING:
+    from tests.harness.dead_letters import Letter
     from tests.simulation.client import SimClient
     from tests.simulation.cluster import Cluster
     from tests.simulation.combined.checks import Finding
@@ -85,6 +86,9 @@ class World:
         self.side_topics: list[str] = []
         """Topics that steps have created, and that only share groups read."""
         self.share_groups: list[ShareGroup] = []
+        self.letter_configs: dict[str, str] = {}
+        """The dead-letter settings of the main share group."""
+        self.letters: list[Letter] = []
         self.principals: dict[str, str] = {}
         """The principal of each host that is not a super user. It is empty while authorization is off."""
         self._topic_names: dict[UUID, str] = {}

@@ -15,6 +15,7 @@ from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.dead_letters import DeadLetters
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.flush import Flush
@@ -62,6 +63,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Policies,
     Groups,
     Unclean,
+    DeadLetters,
     Shares,
     Restore,
     Access,

@@ -12,7 +12,7 @@ from tests.simulation.schedule import Step, TopicPlan
 
 from strandline_broker.api.share_delivery.operation import ShareOperation
 from strandline_broker.api.share_delivery.sessions import ShareSessions
-from strandline_broker.delivery import batches, leader
+from strandline_broker.delivery import batches, dead_letters, leader
 from strandline_broker.share import partition
 from strandline_broker.share.coordinator.shard import ShareShard
 from strandline_broker.share.partition import SharePartition
@@ -55,6 +55,18 @@ def _forget_deliveries_of_dead_members() -> list[Patch]:
         return 0
 
     return [(SharePartition, "release_member", mutated)]
+
+
+def _give_up_on_letters() -> list[Patch]:
+    target = dead_letters.DeadLetterWriter._target
+
+    def mutated(self: dead_letters.DeadLetterWriter) -> Any:
+        try:
+            return target(self)
+        except dead_letters._BlockedError:
+            return None
+
+    return [(dead_letters.DeadLetterWriter, "_target", mutated)]
 
 
 def _deliver_aborted_batches() -> list[Patch]:
@@ -178,6 +190,18 @@ SHARE_MUTANTS: dict[str, CombinedMutant] = {
         _keep_sessions_of_closed_connections,
         (start_workers(), step(4.0, "kill-worker", worker=0, lasts=1.0, wait=2.0)),
         rule="share state leaked",
+        topics=_TOPICS,
+    ),
+    "archived-without-letter": CombinedMutant(
+        "a leader archives failed records while their dead-letter topic is unavailable",
+        _give_up_on_letters,
+        (
+            step(0.6, "add-dead-letters"),
+            start_workers(),
+            step(3.0, "block-dead-letters", lasts=9.0),
+            step(8.0, "flush"),
+        ),
+        rule="missing dead letter",
         topics=_TOPICS,
     ),
     "share-fetch-without-deadline": CombinedMutant(

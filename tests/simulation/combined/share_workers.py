@@ -82,6 +82,8 @@ class ShareGroup:
         self.name = name
         self.topics = topics
         self.history = ShareHistory(read_committed=read_committed)
+        self.configs: dict[str, str] = {}
+        """Further group configs, which `start` applies."""
         self.workers: list[Worker] = []
         self.suspensions = 0
         self.acquired: dict[tuple[str, int, TopicIdPartition, int], Delivery] = {}
@@ -98,7 +100,7 @@ class ShareGroup:
         isolation_level = "read_committed" if self.history.read_committed else "read_uncommitted"
         config = {"share.auto.offset.reset": "earliest", "share.isolation.level": isolation_level}
         while not self._is_configured():
-            await Admin(client).configure_group(self.name, config)
+            await Admin(client).configure_group(self.name, config | self.configs)
             await asyncio.sleep(0.3)
         for number in range(worker_count):
             self.start_worker(number)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from tests.harness import share_client
+from tests.simulation.combined.dead_letters import check_letters
 from tests.simulation.combined.deletion import DELETABLE
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.records import replay_local
@@ -163,6 +164,7 @@ class Shares(Feature):
         topics = [topic.name for topic in world.schedule.topics] + sorted(self.journal.unclean)
         self._flush_at_end = details["flush_at_end"]
         self._group = ShareGroup(world, GROUP, topics, read_committed=details["read_committed"])
+        self._group.configs = world.letter_configs
         self._group.start(WORKERS)
 
     async def _kill_worker(self, details: dict[str, Any]) -> None:
@@ -308,6 +310,9 @@ class Shares(Feature):
             yield from history.check_counts()
             yield from history.check_records(self.world.history)
             yield from history.check_finished(required)
+            if group is self._group and self.world.letter_configs:
+                yield from check_letters(self.world.letters, history, required, self.world.history)
+                self.journal.count("dead letters", len(self.world.letters))
             at_limit = sum(one.count == DELIVERY_LIMIT and not one.is_finished for one in history.deliveries)
             self.journal.count("share records required", len(required))
             self.journal.count("share records at the delivery limit", at_limit)

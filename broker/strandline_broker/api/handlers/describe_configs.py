@@ -3,19 +3,24 @@
 Differences from Kafka: settings that Kafka does not have are named `strandline.*`. Broker settings are read-only unless
 IncrementalAlterConfigs can change them. Topic defaults are reported as static if `Cluster.spec.config` sets them, and as
 dynamic if a Kafka client did. Loggers return INVALID_REQUEST, and client metrics return an empty result.
+A request for a group may name keys `strandline.dropped.TOPIC-PARTITION`. The partition's leader then reports how many
+records the share group has dropped since that broker started.
 
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.answer_rows import encode_limited_rows
+from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.configs import (
     ConfigEntry,
+    ConfigSource,
     ResourceType,
     authorize_config,
     broker_entries,
@@ -28,17 +33,20 @@ from strandline_broker.api.configs import (
 )
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.metadata import is_enabled
+from strandline_broker.cluster.group_config import DROPPED_PREFIX
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
 from strandline_cluster.model import ALL_BROKERS
+from strandline_cluster.topic_config import ConfigType
 
 KEY = ApiKey.DESCRIBE_CONFIGS
 
 
 MAX_OTHER_RESOURCES = 500
 """Most resources other than topics in one request. Topics are exempt, because tools describe all of them at once."""
+_DROPPED_KEY = re.compile(re.escape(DROPPED_PREFIX) + r"(.{1,249})-([0-9]{1,9})")
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
@@ -97,6 +105,8 @@ class _Describer:
             keys = frozenset(resource.configuration_keys or ())
             rows = self._rows(kind, name)
             configs = [row for row in rows if not keys or row["name"] in keys]
+            if kind == ResourceType.GROUP:
+                configs += map(self._row, self._dropped_entries(name, sorted(keys)))
         except KafkaError as error:
             return _error_row(resource, error)
         return {
@@ -106,6 +116,16 @@ class _Describer:
             "resource_name": resource.resource_name,
             "configs": configs,
         }
+
+    def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:
+        for key in keys:
+            match = _DROPPED_KEY.fullmatch(key)
+            if match is None or not self._broker.access.may(self._connection, DESCRIBE_TOPIC, match[1]):
+                continue
+            if (count := self._broker.dropped_records(group_id, match[1], int(match[2]))) is not None:
+                yield ConfigEntry(
+                    key, str(count), ConfigType.LONG, "", ConfigSource.UNKNOWN, read_only=True, synonyms=()
+                )
 
     def _rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
         if resource_type != ResourceType.TOPIC:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.context import BrokerApi
     from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.delivery.producer import BrokerProducer
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.remote_reads import RemoteReads
@@ -36,7 +37,12 @@ class ShareDelivery:
     """One broker's side of share consumption. Metrics read `counters`, `len(sessions)` and `len(partitions)`."""
 
     def __init__(
-        self, broker: BrokerApi, config: BrokerConfig, replicas: ReplicaManager, remote_reads: RemoteReads
+        self,
+        broker: BrokerApi,
+        config: BrokerConfig,
+        replicas: ReplicaManager,
+        remote_reads: RemoteReads,
+        producer: BrokerProducer,
     ) -> None:
         self.access = broker.access
         self.quotas = broker.quotas
@@ -51,6 +57,8 @@ class ShareDelivery:
             loop=asyncio.get_running_loop(),
             log=RateLimitedLog(logger, broker.clock.monotonic),
             problems=broker.problems,
+            producer=producer,
+            allows_on_topic=broker.access.allows_on_topic,
         )
         self.counters = self.env.counters
         self.sessions = ShareSessions(
@@ -92,3 +100,4 @@ class ShareDelivery:
         """Stop all timers and loads. The connections must be closed first."""
         self._stop_listening()
         self.partitions.close()
+        self.env.producer.close()

@@ -23,6 +23,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.share.lineage import MAX_EPOCHS
 from strandline_broker.share.state import (
+    COMPLETE_STATES,
     UNSET,
     DeliveryState,
     SharePartitionKey,
@@ -216,7 +217,8 @@ def _check_update(update: ShareState) -> None:
 
 
 def _count_complete(batches: Sequence[StateBatch]) -> int:
-    return min(sum([last - first + 1 for first, last, state, _ in batches if state]), _MAX_INT32)
+    sizes = [last - first + 1 for first, last, state, _ in batches if state in COMPLETE_STATES]
+    return min(sum(sizes), _MAX_INT32)
 
 
 def merge(

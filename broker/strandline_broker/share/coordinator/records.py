@@ -40,6 +40,8 @@ _EPOCH = struct.Struct(">iq")
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
 _EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG)
 _STATES: Final = {int(state): state for state in DeliveryState}
+_ARCHIVING_TAGS: Final = b"\x01" + _EXTENSION_HEAD + b"\x00"
+"""ARCHIVING is encoded as AVAILABLE with this empty field. Brokers before format 7 could not replay a log with state 3."""
 BARRIER: Final = (_SNAPSHOT + p.encode_string("") + _KEY_TAIL.pack(p.NO_UUID, 0), None)
 """A record without any effect: the tombstone of an invalid key."""
 
@@ -127,7 +129,13 @@ def decode_epochs(data: p.Buffer) -> tuple[EpochStart, ...]:
 
 def encode_batches(batches: Sequence[StateBatch]) -> bytes:
     """Encode an array of state batches, as in records, requests and responses."""
-    return p.encode_uvarint(len(batches) + 1) + b"".join(itertools.starmap(_BATCH.pack, batches))
+    parts, archiving = [p.encode_uvarint(len(batches) + 1)], DeliveryState.ARCHIVING
+    for first, last, state, count in batches:
+        if state == archiving:
+            parts.append(_BATCH.pack(first, last, DeliveryState.AVAILABLE, count)[:-1] + _ARCHIVING_TAGS)
+        else:
+            parts.append(_BATCH.pack(first, last, state, count))
+    return b"".join(parts)
 
 
 def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...], int]:
@@ -138,8 +146,10 @@ def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...],
         first, last, state, count = _BATCH.unpack_from(data, position)
         if state not in _STATES:
             raise DecodeError(f"unknown delivery state {state}")
-        batches.append(StateBatch(first, last, _STATES[state], count))
         position += _BATCH.size
         if data[position - 1]:
-            position = p.skip_tagged_fields(data, position - 1)
+            tags, position = p.read_tagged_fields(data, position - 1)
+            if EXTENSION_TAG in tags:
+                state = DeliveryState.ARCHIVING
+        batches.append(StateBatch(first, last, _STATES[state], count))
     return tuple(batches), position

@@ -27,7 +27,7 @@ from strandline_broker.share.partition import (
 )
 from strandline_broker.share.state import DeliveryState, ShareState, StateBatch
 
-AVAILABLE, ACQUIRED, ACKNOWLEDGED, ARCHIVED = DeliveryState
+AVAILABLE, ACQUIRED, ACKNOWLEDGED, ARCHIVING, ARCHIVED = DeliveryState
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 LIMIT, WINDOW, LOCK_S = 4, 12, 3
 MEMBERS = st.sampled_from("ab")

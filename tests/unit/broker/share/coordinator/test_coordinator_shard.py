@@ -24,7 +24,7 @@ from strandline_broker.share.coordinator.operations import (
 from strandline_broker.share.coordinator.shard import Environment, ShareShard
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, StateBatch
 
-AVAILABLE, ACQUIRED, ACKNOWLEDGED, ARCHIVED = DeliveryState
+AVAILABLE, ACQUIRED, ACKNOWLEDGED, ARCHIVING, ARCHIVED = DeliveryState
 KEY = SharePartitionKey("g", UUID(int=1), 0)
 OTHER = KEY._replace(topic_id=UUID(int=2))
 

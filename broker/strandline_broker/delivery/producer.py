@@ -1,0 +1,112 @@
+"""Appends a batch of the broker's own to any partition, with `acks=all`. The caller authorizes the write and retries."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.coordinator.broker_link import BrokerLink
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.inspection import in_thread
+from strandline_broker.log.validate import DeepValidationRequiredError, validate_records
+from strandline_broker.net.peers import PeerError
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.produce import ProduceResult, new_result
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from uuid import UUID
+
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.replica.disk_pressure import DiskPressure
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+
+_VERSION: Final = 13
+"""It names topics by id, so a batch cannot reach a topic that was created again."""
+_COMMIT_TIMEOUT: Final = timedelta(seconds=5)
+_TIMEOUT_S: Final = 10.0
+
+
+class _Commit:
+    """Waits for a local append."""
+
+    def __init__(self) -> None:
+        self.acks = -1
+        self.waits_below_min_isr = False
+        self.done = asyncio.Event()
+
+    def partition_done(self, row: ProduceResult) -> None:
+        self.done.set()
+
+
+class BrokerProducer:
+    """Appends directly if this broker leads the partition, and otherwise sends a Produce request to the leader."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        pressure: DiskPressure,
+        connect: Callable[[int], Awaitable[PeerConnection]],
+        clock: Clock,
+    ) -> None:
+        self._replicas = replicas
+        self._pressure = pressure
+        self._connect = connect
+        self._clock = clock
+        self._links: dict[int, BrokerLink] = {}
+
+    async def produce(self, topic_id: UUID, index: int, batch: bytes) -> None:
+        """Return when the batch is committed. Raises KafkaError, after which the outcome is unknown."""
+        partition = self._replicas.find(topic_id.bytes, index)
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                if partition is not None and partition.is_leader:
+                    error_code = await self._append(partition, memoryview(bytearray(batch)))
+                else:
+                    error_code = await self._send(topic_id, index, batch)
+        except TimeoutError:
+            error_code = ErrorCode.REQUEST_TIMED_OUT
+        except PeerError as error:
+            raise KafkaError(ErrorCode.NETWORK_EXCEPTION, str(error)) from error
+        if error_code:
+            raise KafkaError(ErrorCode(error_code))
+
+    async def _append(self, partition: Partition, batch: memoryview) -> int:
+        if self._pressure.is_rejecting:
+            raise self._pressure.reject_batch()
+        commit, result, now_ms = _Commit(), new_result(partition.index), self._clock.now_ms()
+        validated_for = None
+        while True:
+            try:
+                partition.stage(commit, result, batch, now_ms, validated_for)
+                break
+            except DeepValidationRequiredError as required:
+                validated_for = required.config
+                batch = await in_thread(partial(validate_records, batch, validated_for, now_ms))
+        if partition.commit():
+            partition.log.sync_soon()
+        try:
+            await commit.done.wait()
+        except asyncio.CancelledError:
+            partition.pending_appends.forget(commit)
+            raise
+        return result.error_code
+
+    async def _send(self, topic_id: UUID, index: int, batch: bytes) -> int:
+        leader_id, _ = self._replicas.current_leader(topic_id.bytes, index) or (-1, -1)
+        if leader_id < 0:
+            return ErrorCode.LEADER_NOT_AVAILABLE
+        topic = {"topic_id": topic_id, "partition_data": [{"index": index, "records": batch}]}
+        body = {"transactional_id": None, "acks": -1, "timeout": _COMMIT_TIMEOUT, "topic_data": [topic]}
+        link = self._links.setdefault(leader_id, BrokerLink(leader_id, self._connect))
+        response = await link.request(ApiKey.PRODUCE, _VERSION, body)
+        return int(response.responses[0].partition_responses[0].error_code)
+
+    def close(self) -> None:
+        """Close the connections."""
+        for link in self._links.values():
+            link.close()

@@ -1,0 +1,439 @@
+"""A record that is rejected or reaches the delivery limit is archived only after its dead letter is committed."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+from tests.harness import tiered_trio
+from tests.harness.bootstrapping import site
+from tests.harness.compacted_trio import table
+from tests.harness.dead_letters import letters_in
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import coordinates
+from tests.harness.in_process import eventually, leads, run, until
+from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.share_client import ACCEPT, GAP, REJECT, RELEASE, Ack, ShareMember, acquired, alter_offsets
+from tests.harness.share_queue import Queue, queue
+from tests.harness.tenants import account, acls, tenant_site
+from tests.harness.trio import TOPIC, patch_spec, trio
+
+from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
+from strandline_broker.cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
+from strandline_broker.errors import ErrorCode
+from strandline_broker.problems import Kind
+from strandline_broker.server import registration
+from strandline_broker.share import letters as letter_format
+from strandline_broker.share.coordinator.records import encode_batches, read_batches
+from strandline_broker.share.state import DeliveryState
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch, iter_records
+from strandline_broker.wire.compression import Compression
+from strandline_cluster import model
+from strandline_operator.controller.flush import request_flush
+
+NONE = ErrorCode.NONE
+TARGET = "dlq.t"
+CONSENT = {ACCEPTS_DEAD_LETTERS: "true"}
+SETTINGS = {DEAD_LETTER_TOPIC: TARGET, DEAD_LETTER_COPY: "true"}
+GROUP_RESOURCE = 32
+
+
+async def alter(client, configs, group="g"):
+    """Set group configs, or delete those whose value is None. Return the error code."""
+    steps = [
+        {"name": name, "config_operation": int(value is None), "value": value}
+        for name, value in configs.items()
+    ]
+    resource = {"resource_type": GROUP_RESOURCE, "resource_name": group, "configs": steps}
+    response = await client.ask(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
+    )
+    await asyncio.sleep(0.5)
+    return response.responses[0].error_code
+
+
+async def configured_worker(q, target_config=CONSENT, settings=SETTINGS):
+    """Return a worker of a group with dead letters. Without `target_config`, the target does not exist."""
+    worker = await q.worker()
+    assert await alter(worker.client, settings) is NONE
+    if target_config is not None:
+        await q.made.create_topic(TARGET, config=target_config)
+        await asyncio.sleep(1)
+    return worker
+
+
+async def at_leader(three):
+    q = Queue(three.made, three.leader())
+    await q.initialize(0)
+    return q
+
+
+async def reject_all(worker):
+    while ranges := acquired(await worker.fetch(max_wait=1000)):
+        assert await worker.acknowledge(*(Ack(first, last, REJECT) for first, last, _ in ranges)) is NONE
+
+
+async def letters(*brokers, topic=TARGET):
+    """Return the letters after the longest delay between two attempts to write them."""
+    await asyncio.sleep(5)
+    replicas = [broker.replicas.find(topic, 0) for broker in brokers]
+    return letters_in(next(replica for replica in replicas if replica and replica.is_leader))
+
+
+def payloads(written):
+    return [(letter.offset, letter.value) for letter in written]
+
+
+def problems(broker):
+    return [problem.cause for problem in broker.problems if problem.kind is Kind.DEAD_LETTERS_BLOCKED]
+
+
+async def write(client, data, topic=TOPIC):
+    request = produce(topic, {0: data})
+    await eventually(
+        lambda: client.ask(ApiKey.PRODUCE, PRODUCE_V, request), lambda response: not row(response).error_code
+    )
+
+
+@pytest.mark.parametrize(("copies", "value"), [("true", b"x"), (None, None)])
+def test_rejected_and_exhausted_records_get_letters_and_gaps_do_not(tmp_path, copies, value):
+    async def scenario():
+        async with queue(tmp_path, group_share_delivery_count_limit="2") as q:
+            worker = await configured_worker(q, settings=SETTINGS | {DEAD_LETTER_COPY: copies})
+            await q.produce(5)
+            await worker.fetch()
+            assert await worker.acknowledge(Ack(0, 4, [ACCEPT, REJECT, GAP, RELEASE, RELEASE])) is NONE
+            assert acquired(await worker.fetch()) == [(3, 3, 2)]
+            assert acquired(await worker.fetch(Ack(3, 3, RELEASE))) == [(4, 4, 2)]
+            await worker.client.close()
+            assert await letters(q.broker) == [
+                (TOPIC, 0, 1, "g", 1, "A consumer rejected the record.", None, value),
+                (TOPIC, 0, 3, "g", 2, "The record reached the delivery limit.", None, value),
+                (TOPIC, 0, 4, "g", 2, "The record reached the delivery limit.", None, value),
+            ]
+            assert (await q.start_offset(), q.broker.dropped_records("g", TOPIC, 0)) == (5, 0)
+            assert not q.broker.share_delivery.partitions
+
+    run(scenario())
+
+
+def test_a_letter_is_written_only_after_archiving_is_stored(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q)
+            await q.produce(1)
+            await worker.fetch()
+            q.store.hold()
+            rejection = asyncio.create_task(worker.acknowledge(Ack(0, 0, REJECT)))
+            await asyncio.sleep(2)
+            assert not letters_in(q.broker.partition(TARGET, 0))
+            q.store.release()
+            assert await rejection is NONE
+            assert payloads(await letters(q.broker)) == [(0, b"x")]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("target_config", "cause"),
+    [
+        (None, "does not exist"),
+        ({}, f"does not set {ACCEPTS_DEAD_LETTERS}=true"),
+        (CONSENT | {"cleanup.policy": "compact"}, "is compacted"),
+        (CONSENT | {"mirror.source": f"source/{'A' * 21}Q"}, "follows a mirror"),
+        (CONSENT | {"max.message.bytes": "100"}, "MESSAGE_TOO_LARGE"),
+    ],
+)
+def test_an_unavailable_target_stops_the_queue_until_the_setting_is_cleared(tmp_path, target_config, cause):
+    async def scenario():
+        async with queue(tmp_path, group_share_partition_max_record_locks="100") as q:
+            worker = await configured_worker(q, target_config)
+            await q.produce(100, 1)
+            await reject_all(worker)
+            await until(lambda: problems(q.broker))
+            assert f"'g' cannot write dead letters to {TARGET}" in problems(q.broker)[0]
+            assert cause in problems(q.broker)[0]
+            stored = q.store.state(q.keys[0])
+            assert (stored.batches, stored.delivery_complete_count) == (
+                ((0, 99, DeliveryState.ARCHIVING, 1),),
+                0,
+            )
+            assert await alter(worker.client, {DEAD_LETTER_TOPIC: None}) is NONE
+            assert acquired(await worker.fetch(max_wait=8000)) == [(100, 100, 1)]
+            assert not problems(q.broker)
+            assert q.broker.view.state.group_configs["g"] == {DEAD_LETTER_COPY: "true"}
+            keys = ["strandline.dropped.t-0", "strandline.dropped.t-1"]
+            resource = {"resource_type": GROUP_RESOURCE, "resource_name": "g", "configuration_keys": keys}
+            described = await worker.client.ask(ApiKey.DESCRIBE_CONFIGS, 4, {"resources": [resource]})
+            assert [(entry.name, entry.value) for entry in described.results[0].configs] == [(keys[0], "100")]
+
+    run(scenario())
+
+
+def test_a_reset_ends_the_problem_of_a_group_without_members(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q, None)
+            await q.produce(1)
+            await reject_all(worker)
+            await worker.client.close()
+            await until(lambda: problems(q.broker))
+            await q.initialize(1)
+            await asyncio.sleep(35)
+            assert (problems(q.broker), len(q.broker.share_delivery.partitions)) == ([], 0)
+
+    run(scenario())
+
+
+def test_the_next_leader_writes_the_letters_that_are_due(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), {}) as t:
+            q = await at_leader(t.three)
+            await q.produce(2)
+            await reject_all(await configured_worker(q, None))
+            await t.three.crash(t.leader_id)
+            await q.made.create_topic(TARGET, config=CONSENT, replicas=2)
+            q = Queue(q.made, await t.three.in_sync(2))
+            assert not await (await q.worker()).drain()
+            assert payloads(await letters(*t.three.brokers.values())) == [(0, b"x"), (1, b"x")]
+            assert await q.start_offset() == 2
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("compression", ["producer", "gzip"])
+def test_deleted_and_large_records_get_only_headers_and_a_batch_is_decoded_once(
+    tmp_path, monkeypatch, compression
+):
+    decoded = []
+    monkeypatch.setattr(
+        letter_format, "iter_records", lambda data: decoded.append(data) or iter_records(data)
+    )
+
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q, None)
+            values = [random.Random(size).randbytes(size) for size in (1, 2000, 1500, 1501)]
+            records = [Record(timestamp=q.broker.clock.now_ms(), value=value) for value in values]
+            await write(worker.client, build_batch(records, compression=Compression.GZIP))
+            await reject_all(worker)
+            await q.broker.partition(TOPIC, 0).delete_records(1)
+            await q.made.create_topic(
+                TARGET, config=CONSENT | {"max.message.bytes": "2000", "compression.type": compression}
+            )
+            written = await letters(q.broker)
+            assert payloads(written) == [(0, None), (1, None), (2, values[2]), (3, values[3])]
+            assert "no longer in the log" in written[0].message
+            assert "too large" in written[1].message
+            assert len(decoded) == 1
+
+    run(scenario())
+
+
+def test_compaction_removes_the_payload_and_earlier_gaps_get_no_letter(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore()) as t:
+            await t.put(b"a", b"never delivered")
+            await t.put(b"a", b"replaced")
+            await t.put(b"b", b"kept")
+            await t.clean()
+            q = await at_leader(t.three)
+            await reject_all(await configured_worker(q, None))
+            await t.put(b"a", b"new")
+            await t.clean()
+            await q.made.create_topic(TARGET, config=CONSENT)
+            assert payloads(await letters(*t.three.brokers.values()))[:2] == [(1, None), (2, b"kept")]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("isolation", "offsets"), [("read_committed", [2]), ("read_uncommitted", [0, 2])])
+def test_markers_get_no_letter_and_aborted_records_only_if_uncommitted(tmp_path, isolation, offsets):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), {}) as t:
+            for committed in (False, True):
+                await t.put(b"k", b"job", producer_id=1)
+                await t.end_transaction(1, committed=committed)
+            q = await at_leader(t.three)
+            await q.configure(isolation_level=isolation)
+            await reject_all(await configured_worker(q))
+            assert payloads(await letters(*t.three.brokers.values())) == [
+                (offset, b"job") for offset in offsets
+            ]
+
+    run(scenario())
+
+
+def test_a_bucket_outage_delays_letters_and_loses_no_payload(tmp_path):
+    async def scenario():
+        bucket = FaultyStore(MemoryStore())
+        async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="1000") as three:
+            await tiered_trio.started(three)
+            await tiered_trio.write(three, 0, 3)
+            q = await at_leader(three)
+            await reject_all(await configured_worker(q, None))
+            await tiered_trio.write(three, 3, 30)
+            await tiered_trio.tiered(three, 20)
+            bucket.plan = tiered_trio.Away()
+            await q.made.create_topic(TARGET, config=CONSENT | {"remote.storage.enable": "false"})
+            await until(lambda: "the bucket does not return offset 0" in "".join(problems(q.broker)))
+            assert await q.start_offset() == 0
+            bucket.plan = None
+            await until(lambda: not problems(q.broker))
+            assert payloads(await letters(*three.brokers.values())) == list(
+                enumerate(tiered_trio.texts(0, 3))
+            )
+
+    run(scenario())
+
+
+def test_the_setting_of_the_source_prevents_loops_and_headers_do_not(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q)
+            requeued = Record(
+                timestamp=q.broker.clock.now_ms(), value=b"x", headers=(("__dlq.errors.topic", b"t"),)
+            )
+            await write(worker.client, build_batch([requeued]))
+            await reject_all(worker)
+            await patch_spec(q.made.store, model.TOPIC, TOPIC, "config", CONSENT)
+            await asyncio.sleep(1)
+            await q.produce(1)
+            await reject_all(worker)
+            assert (payloads(await letters(q.broker)), await q.start_offset()) == ([(0, b"x")], 2)
+
+    run(scenario())
+
+
+def test_unsuitable_targets_and_the_stored_principal_cannot_be_set(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q, CONSENT | {"cleanup.policy": "compact"})
+            for name in (TARGET, "failed", "__consumer_offsets", "dlq.a b"):
+                assert await alter(worker.client, {DEAD_LETTER_TOPIC: name}) is ErrorCode.INVALID_CONFIG
+            assert await alter(worker.client, {PRINCIPAL: "User:admin"}) is ErrorCode.INVALID_CONFIG
+            assert await alter(worker.client, {PRINCIPAL: None}) is NONE
+            assert q.broker.view.state.group_configs["g"][PRINCIPAL] == "User:ANONYMOUS"
+
+    run(scenario())
+
+
+def test_the_settings_are_rejected_until_all_brokers_are_upgraded(tmp_path, monkeypatch):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            client = await q.made.connect(q.broker)
+            for name, value in SETTINGS.items():
+                assert await alter(client, {name: value}) is ErrorCode.INVALID_CONFIG
+                assert await alter(client, {name: None}) is NONE
+
+    monkeypatch.setattr(registration, "FORMAT_VERSION", 6)
+    run(scenario())
+
+
+def test_brokers_that_skip_the_tagged_field_read_archiving_as_available():
+    # One batch: first offset, last offset, state 0, delivery count, and the empty tagged field 10000.
+    stored = bytes.fromhex("02 0000000000000005 0000000000000006 00 0002 01904e00")
+    batches = ((5, 6, DeliveryState.ARCHIVING, 2),)
+    assert encode_batches(batches) == stored
+    assert read_batches(stored, 0) == (batches, len(stored))
+
+
+def test_a_restored_cluster_writes_the_letters_that_were_due(tmp_path):
+    async def start(place, phase):
+        await place.made.create_topic(TOPIC)
+        await place.reaches(phase)
+        broker = await place.start_broker()
+        await leads(broker, TOPIC)
+        await coordinates(broker, 3)
+        return broker, await place.made.connect(broker)
+
+    async def scenario():
+        bucket = MemoryStore()
+        async with site(tmp_path, bucket) as place:
+            broker, client = await start(place, "Skipped")
+            assert await alter(client, SETTINGS) is NONE
+            await write(client, batch(b"job"))
+            await reject_first(client, "g", TOPIC)
+            await request_flush(place.store, "test", "before the loss")
+            await until(
+                lambda: (record := broker.keeper.record.stored) is not None and record.flush is not None
+            )
+        async with site(tmp_path, bucket) as place:
+            broker, client = await start(place, "Completed")
+            await place.made.create_topic(TARGET, config=CONSENT)
+            member = ShareMember("m")
+            await member.join(client)
+            assert not acquired(await member.fetch(client, max_wait=3000))
+            assert payloads(await letters(broker)) == [(0, b"job")]
+
+    run(scenario())
+
+
+async def reject_first(client, group, topic):
+    """Reset a group to offset 0, and reject that record as a member."""
+    member = ShareMember("m", group=group, topics=[topic])
+    await member.join(client)
+    await member.leave(client)
+    await alter_offsets(client, {(topic, 0): 0}, group)
+    await member.join(client)
+    await eventually(lambda: member.fetch(client, max_wait=500), acquired)
+    await member.close_session(client, {member.partitions[0]: [Ack(0, 0, REJECT)]})
+    await member.leave(client)
+
+
+def test_letters_have_the_permissions_of_the_user_who_configured_them(tmp_path):
+    group, source, target = "shop.g", "shop.t", "shop.dlq.t"
+    settings = SETTINGS | {DEAD_LETTER_TOPIC: target}
+
+    async def scenario():
+        async with tenant_site(tmp_path, "shop") as place:
+
+            async def grant(*entries):
+                rules = acls(("group", group, "AlterConfigs"), *entries)
+                place.user("shop", "admin", serviceAccountName="admin", authorization=rules)
+                await place.settle()
+
+            place.user("shop")
+            place.topic("shop", source)
+            place.topic("shop", target, config=CONSENT)
+            await grant()
+            worker, admin = await place.client(account("shop")), await place.client(account("shop", "admin"))
+            assert await alter(worker, {DEAD_LETTER_TOPIC: target}, group) is NONE
+            for name, value in settings.items():
+                assert await alter(admin, {name: value}, group) is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            await grant(("topic", target, "Write"))
+            assert await alter(admin, {DEAD_LETTER_COPY: "true"}, group) is NONE
+            assert await alter(worker, {"share.delivery.count.limit": "3"}, group) is NONE
+            await write(worker, batch(b"job"), source)
+            await reject_first(worker, group, source)
+            assert payloads(await letters(place.node, topic=target)) == [(0, None)]
+            await grant()
+            await reject_first(worker, group, source)
+            await until(lambda: "lacks Write" in "".join(problems(place.node)))
+            await grant(("topic", target, "Write"), ("topic", source, "Read"))
+            assert payloads(await letters(place.node, topic=target)) == [(0, None), (0, b"job")]
+
+    run(scenario())
+
+
+def test_letters_stay_within_their_tenant_and_copy_nothing_from_a_shared_topic(tmp_path):
+    async def scenario():
+        async with tenant_site(tmp_path, "shop", "bank") as place:
+            place.user("shop")
+            place.user("bank")
+            place.topic("bank", "bank.t", sharedWith=["shop"])
+            place.topic("shop", "shop.dlq.t", config=CONSENT)
+            await place.settle()
+            shop, super_user = await place.client(account("shop")), await place.client("admin")
+            for group, name in (("shop.g", "bank.dlq.t"), ("shop.g", "dlq.t"), ("g", "shop.dlq.t")):
+                assert await alter(super_user, {DEAD_LETTER_TOPIC: name}, group) is ErrorCode.INVALID_CONFIG
+            assert await alter(shop, SETTINGS | {DEAD_LETTER_TOPIC: "shop.dlq.t"}, "shop.g") is NONE
+            await write(await place.client(account("bank")), batch(b"job"), "bank.t")
+            await reject_first(shop, "shop.g", "bank.t")
+            (letter,) = await letters(place.node, topic="shop.dlq.t")
+            assert (letter.value, "another owner" in letter.message) == (None, True)
+
+    run(scenario())
