@@ -166,6 +166,9 @@ def test_a_share_group_shows_its_members_start_offset_and_lag(console: Page, clu
     strandline("produce", "jobs", "--key-separator", ":", *server, stdin="a:0\nb:1\nc:2\nd:3\n")
     try:
         strandline("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1", *server)
+        strandline(
+            "groups", "alter", "queue", "--config", "errors.deadletterqueue.topic.name=dlq.failed", *server
+        )
         with holding_first_record(cluster.bootstrap, "queue", "jobs", 3):
             visit(console, "topics/jobs/consumers")
             expect(rows(console, "Consumers")).to_have_text(["queueStableshare11"])
@@ -179,6 +182,7 @@ def test_a_share_group_shows_its_members_start_offset_and_lag(console: Page, clu
                 use_inner_text=True,
             )
             expect(rows(console, "Settings").filter(has_text="delivery.count.limit")).to_contain_text("5")
+            expect(console.get_by_role("link", name="dlq.failed")).to_be_visible()
             console.get_by_role("link", name="Oldest record").click()
             assert "group=" not in console.url, "a share group gets no command"
             expect(keys(console).first).to_have_text("b")

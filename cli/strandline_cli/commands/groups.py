@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_broker.cluster.group_config import DEAD_LETTER_TOPIC
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
 from strandline_cli.client.admin.groups import SHARE, Group, no_group, total_lag
@@ -160,6 +161,12 @@ def _print_share_group(group: dict[str, Any]) -> None:
     ]
     if rows:
         print_table(("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS"), rows)
+        counts = [part["dropped"] for part in group["partitions"]]
+        click.echo(
+            f"records dropped since the leaders started: {'unknown' if None in counts else sum(counts)}"
+        )
+        if group["config"] is not None:
+            click.echo(printable(f"dead-letter topic: {group['config'].get(DEAD_LETTER_TOPIC) or 'none'}"))
     if group["consumers"]:
         click.echo()
         members = [{**member, "host": _host(member["host"])}.values() for member in group["consumers"]]
@@ -173,7 +180,7 @@ def _host(host: str | None) -> str | None:
 
 def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
     is_share = group.type == SHARE
-    partitions = []
+    partitions: list[dict[str, Any]] = []
     for progress in cluster.partition_lags(group):
         owner = progress.members[0] if progress.members and not is_share else None
         partitions.append(
@@ -188,6 +195,10 @@ def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
                 **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),
             }
         )
+    if is_share:
+        dropped = cluster.dropped_records(group, [(part["topic"], part["partition"]) for part in partitions])
+        for part in partitions:
+            part["dropped"] = dropped.get((part["topic"], part["partition"]))
     consumers = [
         {
             "memberId": member.member_id,

@@ -201,7 +201,9 @@ class Queries:
         found, omitted = group_configs.describe_entries(self.connect()[1], [name])
         if name in omitted:
             return {"problem": omitted[name]}
-        entries = [entry for entry in found[name] if entry.name.startswith("share.")]
+        entries = [
+            entry for entry in found[name] if entry.name.startswith(("share.", "errors.deadletterqueue."))
+        ]
         return {
             "config": {entry.name: entry.value for entry in entries if not entry.is_default},
             "defaults": {entry.name: entry.value for entry in entries if entry.is_default},

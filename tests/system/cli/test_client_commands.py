@@ -362,7 +362,9 @@ def test_a_share_group_is_listed_described_reset_and_deleted(shell: Shell) -> No
     shell.out("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1")
     with holding_first_record(shell.server, "queue", "jobs", 3):
         assert ["queue", "stable", "1", "jobs", "share"] in rows("groups")
-        assert ["jobs", "0", "1", "4", "1", "1"] in rows("groups", "describe", "queue")
+        described = shell.out("groups", "describe", "queue")
+        assert ["jobs", "0", "1", "4", "1", "1"] in [line.split() for line in described.splitlines()]
+        assert "records dropped since the leaders started: 0\ndead-letter topic: none\n" in described
         assert ["queue", "stable", "1", "1", "share"] in rows("describe", "jobs")
         assert "has 1 member (worker)" in shell.error("groups", "reset", "queue", "--to", "beginning")
     assert "because it is a share group" in shell.error("consume", "jobs", "--group", "queue")

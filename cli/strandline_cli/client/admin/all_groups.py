@@ -67,6 +67,10 @@ class AllGroups:
                 found[name] = group or Group(name, SHARE, groups.DEAD, None, "", [])
         return found
 
+    def dropped_records(self, group: Group, partitions: Collection[Partition]) -> dict[Partition, int]:
+        """See `share_groups.dropped_records`."""
+        return share_groups.dropped_records(self._protocol, group.name, partitions)
+
     def get(self, name: str) -> Group | None:
         """Return a group, or None if it does not exist."""
         group = groups.describe_groups(self._admin, [name])[name]

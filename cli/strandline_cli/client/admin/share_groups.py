@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
+import click
+
+from strandline_broker.cluster.group_config import DROPPED_PREFIX
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check, error_of
 from strandline_cli.client.positions import Partition
+
+_GROUP_RESOURCE = 32
+_DROPPED_TIMEOUT_S = 5.0
 
 
 class ShareOffset(NamedTuple):
@@ -65,6 +73,35 @@ def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffse
         for topic in found.topics
         for row in topic.partitions
     }
+
+
+def dropped_records(
+    admin: ProtocolAdmin, name: str, partitions: Collection[Partition]
+) -> dict[Partition, int]:
+    """Return how many records a group has dropped since each partition's leader started.
+
+    Unknown counts are omitted. They need Strandline, available leaders, and DescribeConfigs on the group.
+    """
+    counts: dict[Partition, int] = {}
+    with contextlib.suppress(click.ClickException):
+        for leader, topics in admin.by_leader(partitions).items():
+            keys = {
+                f"{DROPPED_PREFIX}{topic}-{number}": (topic, number)
+                for topic in topics
+                for number in topics[topic]
+            }
+            resource = {
+                "resource_type": _GROUP_RESOURCE,
+                "resource_name": name,
+                "configuration_keys": list(keys),
+            }
+            response = admin.send_once(
+                ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, leader, _DROPPED_TIMEOUT_S
+            )
+            counts |= {
+                keys[row.name]: int(row.value) for row in response.results[0].configs if row.name in keys
+            }
+    return counts
 
 
 def alter_offsets(admin: ProtocolAdmin, name: str, offsets: Offsets) -> None:

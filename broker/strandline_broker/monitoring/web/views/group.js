@@ -14,7 +14,7 @@ import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTre
 // Three times the default of auto.commit.interval.ms.
 const STALLED_AFTER_MS = 15_000;
 const SHARE_NOTE = "The group is done with all records before the start offset. The lag omits later records that are acknowledged or archived.";
-const DELIVERY_NOTE = "Members hold a lock on records in flight. Dropped records reached the delivery limit since the partition's leader started.";
+const DELIVERY_NOTE = "Members hold a lock on records in flight. Dropped records reached the delivery limit since the partition's leader started, and have no dead letter.";
 const UNKNOWN_NOTE = "A dash means unknown, because only the leader's HTTP port reports them; see the console's option --status-url.";
 // When each lagging partition of the displayed group was first seen with its current member and committed offset.
 let progress = { group: null, since: new Map() };
@@ -59,10 +59,18 @@ function details(group) {
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
     ),
     stalled.length > 0 && stallNotice(stalled, members),
+    group.settings?.config && card("Dead-letter topic", deadLetters(group.settings.config)),
     card("Members", memberTable([...members.values()], isShare)),
     card("Partitions", partitionTable(partitions, members, isShare), isShare && h("p.footnote", `${SHARE_NOTE} ${DELIVERY_NOTE} `, partitions.some((one) => !isKnown(one.dropped)) && UNKNOWN_NOTE)),
     group.settings && card("Settings", group.settings.problem ? empty("The settings are hidden", `${sentence(group.settings.problem)}.`) : settingsTable(group.settings, "settings-")),
   ];
+}
+
+function deadLetters(config) {
+  const topic = config["errors.deadletterqueue.topic.name"];
+  if (!topic) return h("p.footnote", "None. The group drops records that are rejected or reach the delivery limit.");
+  const hasPayloads = config["errors.deadletterqueue.copy.record.enable"] === "true";
+  return h("p.footnote", topicLink(topic), ` gets a letter for each failed record, ${hasPayloads ? "with" : "without"} its key and value.`);
 }
 
 function stallNotice([worst, ...others], members) {
