@@ -9,13 +9,15 @@ spec:
   partitions: 1
   replicas: 3
 ---
-# The jobs that the workers gave up on, with the reason in a header.
+# The brokers write a dead letter here for each job that is rejected or fails too often.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:
-  name: emails-failed
+  name: dlq.emails
 spec:
   clusterRef:
     name: demo
   partitions: 1
   replicas: 3
+  config:
+    errors.deadletterqueue.group.enable: "true"

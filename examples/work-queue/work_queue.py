@@ -14,9 +14,16 @@ from typing import Any
 from confluent_kafka import AcknowledgeType, KafkaException, Message, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
-JOBS, FAILED_JOBS, GROUP = "emails", "emails-failed", "mailers"
+JOBS, FAILED_JOBS, GROUP = "emails", "dlq.emails", "mailers"
 WORKERS = 3
-MAX_ATTEMPTS = 4  # below the broker's limit of 5, at which the broker drops a job silently
+MAX_ATTEMPTS = 4
+FIRST_RETRY_DELAY_S = 0.1
+GROUP_CONFIGS = {
+    "share.auto.offset.reset": "earliest",  # by default, a new share group skips all existing records
+    "share.delivery.count.limit": str(MAX_ATTEMPTS),
+    "errors.deadletterqueue.topic.name": FAILED_JOBS,
+    "errors.deadletterqueue.copy.record.enable": "true",
+}
 ADDRESSES = ("ann@example.org", "ben@busy.example", "cleo.example.org", "dan@down.example", "eve@example.org")
 
 
@@ -29,35 +36,27 @@ def send_email(address: str, attempt: int) -> None:
         raise TimeoutError("the mail server does not respond")
 
 
-def handle(job: Message, producer: Producer) -> tuple[AcknowledgeType, str]:
+def handle(job: Message) -> tuple[AcknowledgeType, str]:
     """Try a job once, and return its acknowledgement and its result."""
     try:
         send_email(job.value().decode(), job.delivery_count())
     except (TimeoutError, ValueError) as error:
         if isinstance(error, TimeoutError) and job.delivery_count() < MAX_ATTEMPTS:
+            time.sleep(FIRST_RETRY_DELAY_S * 2 ** (job.delivery_count() - 1))  # the broker has no backoff
             return AcknowledgeType.RELEASE, "retry"  # any worker may get the job next
-        # The copy must be stored before the job is rejected, or a crash could lose the job.
-        failures = []
-        headers = {"reason": str(error)}
-        producer.produce(
-            FAILED_JOBS, job.value(), headers=headers, on_delivery=lambda e, _: failures.append(e)
-        )
-        producer.flush()
-        if any(failures):
-            return AcknowledgeType.RELEASE, "retry"
+        # The broker writes the dead letter. It also does so if a worker crashes on the last attempt.
         return AcknowledgeType.REJECT, f"moved to {FAILED_JOBS}: {error}"
     return AcknowledgeType.ACCEPT, "sent"
 
 
 def work(client: dict[str, Any], finished: queue.Queue[tuple[str, int, str]], stop: threading.Event) -> None:
     """Take jobs one at a time. If a worker dies, the broker gives its job to another worker."""
-    producer = Producer(client)
     settings = {"group.id": GROUP, "share.acknowledgement.mode": "explicit", "max.poll.records": 1}
     with ShareConsumer({**client, **settings}) as consumer:
         consumer.subscribe([JOBS])
         while not stop.is_set():
             for job in consumer.poll(0.1):
-                acknowledgement, result = handle(job, producer)
+                acknowledgement, result = handle(job)
                 consumer.acknowledge(job, acknowledgement)
                 # If the broker does not confirm the acknowledgement, the job may be delivered again.
                 confirmed = not any(consumer.commit_sync().values())
@@ -66,14 +65,17 @@ def work(client: dict[str, Any], finished: queue.Queue[tuple[str, int, str]], st
 
 
 def prepare_group(client: dict[str, Any]) -> None:
-    """Let the group start at the oldest job. By default, a new share group skips all existing records."""
+    """Configure the group before its first worker starts."""
     admin = AdminClient(client)
     if not {JOBS, FAILED_JOBS} <= admin.list_topics(timeout=10).topics.keys():
         sys.exit(
             f"the topics {JOBS} and {FAILED_JOBS} are missing: `strandline apply -f examples` creates them"
         )
-    entry = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
-    group = ConfigResource(ConfigResource.Type.GROUP, GROUP, incremental_configs=[entry])
+    entries = [
+        ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+        for name, value in GROUP_CONFIGS.items()
+    ]
+    group = ConfigResource(ConfigResource.Type.GROUP, GROUP, incremental_configs=entries)
     admin.incremental_alter_configs([group])[group].result()
 
 
