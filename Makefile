@@ -165,6 +165,10 @@ loop-syscalls: $(STAMP) ## strace of three brokers: their event loops never wait
 transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused
 	$(BIN)/python -m tests.crash.transactions --minutes 5
 
+.PHONY: dead-letters
+dead-letters: $(STAMP) ## 2,000 jobs with crashing workers, leader kills and a restore; each is accepted or has a letter
+	$(BIN)/python -m tests.crash.dead_letter_run
+
 .PHONY: restore-gaps
 restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy off, and restore it with gaps
 	$(BIN)/python -m tests.crash.lagging_bucket_run
