@@ -14,6 +14,9 @@ from functools import cache
 from pathlib import Path
 
 KAFKA_VERSION = "4.2.2"
+"""The broker that benchmarks and differential tests compare with."""
+CLIENTS_VERSION = "4.4.0"
+"""The Java clients and tools that tests run against Strandline."""
 REPOSITORY = Path(__file__).resolve().parent.parent
 TOOLS = REPOSITORY / "benchmarks" / "kafka" / "pom.xml"
 _LOG4J = REPOSITORY / "benchmarks" / "kafka" / "log4j2.properties"
@@ -91,12 +94,12 @@ def _require_java() -> None:
 
 
 @cache
-def compile_program(source: Path, pom: Path = TOOLS) -> None:
+def compile_program(source: Path, pom: Path = TOOLS, version: str = KAFKA_VERSION) -> None:
     """Put the classes of a program beside the jars that a pom lists. Raises KafkaUnavailableError."""
     javac = shutil.which("javac")
     if javac is None:
         raise KafkaUnavailableError("there is no javac on the PATH")
-    jars = ensure_jars(pom)
+    jars = ensure_jars(pom, version)
     # Another process may be running the program, so its classes are rewritten only if the source has changed.
     with (jars / f"{source.stem}.compiled").open("a+") as compiled:
         fcntl.flock(compiled, fcntl.LOCK_EX)

@@ -23,7 +23,7 @@ from pathlib import Path
 from tests.harness.ports import reserve_ports
 
 from benchmarks import processes
-from benchmarks.kafka_jars import ensure_jars, java_command
+from benchmarks.kafka_jars import KAFKA_VERSION, ensure_jars, java_command
 from benchmarks.login import Login
 
 HOST = "127.0.0.1"
@@ -292,6 +292,8 @@ class Strandline(Broker):
 class Kafka(Broker):
     """Apache Kafka: one KRaft node in combined mode."""
 
+    version = KAFKA_VERSION
+
     def __init__(self, directory: Path, name: str = "Kafka", config: Mapping[str, str] | None = None) -> None:
         super().__init__(directory)
         self.label = name
@@ -315,16 +317,16 @@ class Kafka(Broker):
 
     def format(self, own: Mapping[str, str], cluster_id: str, *flags: str) -> None:
         """Write this node's properties with the given overrides, and format its storage for a cluster."""
-        ensure_jars()
+        ensure_jars(version=self.version)
         properties = _KAFKA_PROPERTIES | {"log.dirs": str(self._logs)} | dict(own) | self._config
         self._properties.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
         # fmt: off
         run_to_end(java_command("kafka.tools.StorageTool",
-                                ["format", "-t", cluster_id, "-c", str(self._properties), *flags]))
+                                ["format", "-t", cluster_id, "-c", str(self._properties), *flags], version=self.version))
         # fmt: on
 
     def _command(self) -> list[str]:
-        return java_command("kafka.Kafka", [str(self._properties)], jvm=_KAFKA_JVM)
+        return java_command("kafka.Kafka", [str(self._properties)], jvm=_KAFKA_JVM, version=self.version)
 
     def broker_pids(self) -> list[int]:
         """Return the JVM: broker and controller in one process."""

@@ -8,18 +8,25 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from benchmarks.kafka_jars import KAFKA_VERSION, TOOLS, KafkaUnavailableError, compile_program, java_command
+from benchmarks.kafka_jars import (
+    CLIENTS_VERSION,
+    KAFKA_VERSION,
+    TOOLS,
+    KafkaUnavailableError,
+    compile_program,
+    java_command,
+)
 from tests.harness.kafka_tools import JVM_OPTIONS
 
 LIBRARIES = Path(__file__).parent / "programs" / "pom.xml"
 """Kafka Streams and Kafka Connect: 110 MB. Clients need less: `benchmarks.kafka_jars.TOOLS`."""
 
 
-def program_command(main_class: str, *arguments: str) -> list[str]:
+def program_command(main_class: str, *arguments: str, version: str = CLIENTS_VERSION) -> list[str]:
     """Return the command line of a program in `programs/` that needs only Kafka's broker and tool jars."""
     try:
-        compile_program(LIBRARIES.with_name(f"{main_class}.java"), TOOLS)
-        return java_command(main_class, arguments, jvm=JVM_OPTIONS)
+        compile_program(LIBRARIES.with_name(f"{main_class}.java"), TOOLS, version)
+        return java_command(main_class, arguments, jvm=JVM_OPTIONS, version=version)
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
 

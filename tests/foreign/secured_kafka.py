@@ -21,7 +21,7 @@ class SmallKafka(Kafka):
     """A node that starts quickly and needs little memory."""
 
     def _command(self) -> list[str]:
-        return java_command("kafka.Kafka", [str(self._properties)], jvm=_JVM)
+        return java_command("kafka.Kafka", [str(self._properties)], jvm=_JVM, version=self.version)
 
 
 class SecuredKafkaCluster:

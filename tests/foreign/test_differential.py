@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from benchmarks.kafka_jars import REPOSITORY
+from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY
 from benchmarks.systems import HOST, Kafka, Strandline
 from tests.foreign.cluster import run, show
 from tests.foreign.differential.batches import DAY_MS, all_batches
@@ -255,7 +255,7 @@ def findings(differences: dict[str, list[Difference]]) -> Iterator[str]:
 
 
 def test_responses_and_records_are_those_of_kafka(tmp_path: Path) -> None:
-    java_consumer = program_command("PrintRecords")
+    java_consumer = program_command("PrintRecords", version=KAFKA_VERSION)
     config = {"offsets.topic.num.partitions": "1"}
     for name in ("kafka", "ours"):
         (tmp_path / name).mkdir()

@@ -14,6 +14,7 @@ import sys
 from collections import Counter
 
 import pytest
+from benchmarks.kafka_jars import KAFKA_VERSION
 from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifferenceError
 from tests.foreign.java_programs import program_command
 from tests.harness.group.consumers import RandomClients
@@ -51,7 +52,7 @@ def run_sequence(oracle, seed, counts):
 def test_the_shard_and_kafkas_coordinator_agree():
     seeds = range(*map(int, os.environ.get("GROUP_SEEDS", "0:50").split(":")))
     counts = Counter()
-    command = program_command("CoordinatorOracle")
+    command = program_command("CoordinatorOracle", version=KAFKA_VERSION)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
         failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
     sys.stdout.writelines((f"{count:8} {name}\n" for name, count in sorted(counts.items())))

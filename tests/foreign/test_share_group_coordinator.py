@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 
 import pytest
+from benchmarks.kafka_jars import KAFKA_VERSION
 from tests.foreign.coordinator_oracle import ComparedCoordinator
 from tests.foreign.java_programs import program_command
 from tests.harness.group import share
@@ -148,7 +149,7 @@ def subscribed_partitions(group):
 
 def test_the_shard_and_kafkas_coordinator_agree_on_share_groups(monkeypatch):
     monkeypatch.setattr(lifecycle, "pending_initializations", subscribed_partitions)
-    counts, command = Counter(), program_command("CoordinatorOracle")
+    counts, command = Counter(), program_command("CoordinatorOracle", version=KAFKA_VERSION)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
         failures = [failure for seed in range(30) if (failure := run_sequence(oracle, seed, counts))]
     sys.stdout.writelines(f"{count:8} {name}\n" for name, count in sorted(counts.items()))

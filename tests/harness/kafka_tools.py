@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
-from benchmarks.kafka_jars import KafkaUnavailableError, ensure_jars, java_command
+from benchmarks.kafka_jars import CLIENTS_VERSION, KafkaUnavailableError, ensure_jars, java_command
 
 TOOLS = "org.apache.kafka.tools"
 ACLS = f"{TOOLS}.AclCommand"
-CONFIGS = "kafka.admin.ConfigCommand"
+CONFIGS = f"{TOOLS}.ConfigCommand"
 CONSUMER = f"{TOOLS}.consumer.ConsoleConsumer"
 CONSUMER_GROUPS = f"{TOOLS}.consumer.group.ConsumerGroupCommand"
 DELETE_RECORDS = f"{TOOLS}.DeleteRecordsCommand"
@@ -46,16 +46,26 @@ JVM_OPTIONS = (
 def tool_command(main_class: str, arguments: Sequence[str]) -> Iterator[list[str]]:
     """Yield the command line of a tool, which the caller runs inside the block. Skip the test without Java or Maven."""
     try:
-        archive = ensure_jars() / f"{main_class}.jsa"
+        archive = ensure_jars(version=CLIENTS_VERSION) / f"{main_class}.jsa"
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
     if archive.exists():
-        yield java_command(main_class, arguments, jvm=(*JVM_OPTIONS, f"-XX:SharedArchiveFile={archive}"))
+        yield java_command(
+            main_class,
+            arguments,
+            jvm=(*JVM_OPTIONS, f"-XX:SharedArchiveFile={archive}"),
+            version=CLIENTS_VERSION,
+        )
         return
     # Other test processes must not map an incomplete archive.
     partial = archive.with_suffix(f".{os.getpid()}.partial")
     try:
-        yield java_command(main_class, arguments, jvm=(*JVM_OPTIONS, f"-XX:ArchiveClassesAtExit={partial}"))
+        yield java_command(
+            main_class,
+            arguments,
+            jvm=(*JVM_OPTIONS, f"-XX:ArchiveClassesAtExit={partial}"),
+            version=CLIENTS_VERSION,
+        )
         if partial.exists():
             partial.replace(archive)
     finally:

@@ -1,0 +1,39 @@
+"""One Java program gets the same dead letters from Apache Kafka and from Strandline, except for the message's text."""
+
+import re
+
+import pytest
+from benchmarks.kafka_jars import CLIENTS_VERSION
+from tests.foreign.cluster import run, show
+from tests.foreign.conftest import SMALL_INTERNAL_TOPICS, group_settings
+from tests.foreign.java_programs import program_command
+from tests.foreign.secured_kafka import SmallKafka
+from tests.harness.dev_cluster import DevCluster
+
+pytestmark = pytest.mark.foreign
+
+
+class KafkaWithDeadLetters(SmallKafka):
+    version = CLIENTS_VERSION
+
+
+def results(command, server):
+    output = re.sub(r"(__dlq\.errors\.message=)[^\t\n]+", r"\1...", run([*command, server]).decode())
+    return sorted(line for line in output.splitlines() if line.startswith(("letter ", "default ")))
+
+
+def test_the_letters_are_those_of_kafka(tmp_path_factory):
+    command = program_command("DeadLetters")
+    config = SMALL_INTERNAL_TOPICS | group_settings(kafka=True)
+    kafka = KafkaWithDeadLetters(tmp_path_factory.mktemp("kafka"), config=config)
+    try:
+        kafka.prepare()
+        kafka.start()
+        expected = results(command, kafka.bootstrap)
+    finally:
+        kafka.discard()
+    with DevCluster(tmp_path_factory.mktemp("strandline")) as cluster:
+        assert results(command, cluster.bootstrap) == expected
+    letter_count = sum(line.startswith("letter ") for line in expected)
+    assert letter_count == 30
+    show(f"Kafka {kafka.version} and Strandline wrote the same {letter_count} letters")
