@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.delivery.leader import Environment, SharePartitionLeader, not_acquired
+from strandline_broker.delivery.leader import SharePartitionLeader, not_acquired
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, note_reached
 from strandline_broker.share.state import SharePartitionKey
 
 if TYPE_CHECKING:
+    from strandline_broker.delivery.environment import Environment
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.share import TopicIdPartition

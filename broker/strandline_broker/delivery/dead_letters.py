@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from strandline_broker.cluster import dead_letters
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
@@ -27,19 +27,40 @@ from strandline_cluster.backoff import Backoff
 from strandline_cluster.tenancy import recorded_tenants
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from uuid import UUID
 
     from strandline_broker.delivery.batches import PartitionReader
-    from strandline_broker.delivery.leader import Environment, SharePartitionLeader
+    from strandline_broker.delivery.environment import Environment
+    from strandline_broker.replica.partition import Partition
     from strandline_broker.share.partition import SharePartition
+    from strandline_broker.share.state import SharePartitionKey
 
-CONCURRENT_TURNS: Final = 4
 MAX_LETTERS_PER_TURN: Final = 2_000
 MAX_LETTER_BYTES: Final = 16 << 20
 REPORT_AFTER_S: Final = 10.0
 """Failures become a problem after this time, which is longer than an ordinary election."""
 _MAX_RETRY_DELAY_S: Final = 3.0
+
+
+class Leader(Protocol):
+    """The part of `SharePartitionLeader` that its writer uses."""
+
+    key: SharePartitionKey
+    partition: Partition
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this broker still leads the share partition."""
+        ...
+
+    def verify_state(self) -> None:
+        """Close the share partition soon if its group was reset or deleted."""
+        ...
+
+    def finish_archiving(self, offsets: Sequence[int], *, has_letters: bool) -> None:
+        """Store that these offsets are archived."""
+        ...
 
 
 class _BlockedError(Exception):
@@ -60,7 +81,7 @@ class _Target(NamedTuple):
 class DeadLetterWriter:
     """The letters of one loaded share partition."""
 
-    def __init__(self, leader: SharePartitionLeader, reader: PartitionReader, env: Environment) -> None:
+    def __init__(self, leader: Leader, reader: PartitionReader, env: Environment) -> None:
         self._leader = leader
         self._reader = reader
         self._env = env

@@ -19,43 +19,33 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.delivery.batches import PartitionReader
-from strandline_broker.delivery.dead_letters import CONCURRENT_TURNS, DeadLetterWriter
+from strandline_broker.delivery.dead_letters import DeadLetterWriter
 from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.problems import Kind
 from strandline_broker.share.lineage import epochs_below
-from strandline_broker.share.partition import DeliveryCounters, Demand, SharePartition
+from strandline_broker.share.partition import Demand, SharePartition
 from strandline_broker.share.state import UNSET
 from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
-    import random
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
-    from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.delivery.producer import BrokerProducer
-    from strandline_broker.limits import RateLimitedLog
-    from strandline_broker.problems import Problems
+    from strandline_broker.delivery.environment import Environment
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.remote_reads import RemoteReads
-    from strandline_broker.seams.clock import Clock
-    from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState, ShareStateStore
+    from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState
     from strandline_broker.wire.fetch import Part
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
-    from strandline_cluster.acl import Operation
-    from strandline_cluster.view import ClusterView
 
 LEASE_S: Final = 0.5
 VERIFY_INTERVAL_S: Final = 30.0
 """How often a share partition that has fetches but no writes checks whether its stored state was reset."""
 _READ_FAILURES_UNTIL_BLOCKED: Final = 2
 _MAX_RETRY_DELAY_S: Final = 1.0
-_NO_CONFIGS: Final[Mapping[str, str]] = {}
 
 Confirmation = Callable[[KafkaError | None], None]
 
@@ -66,59 +56,6 @@ class ShareWaiter(Protocol):
     def retry(self) -> None:
         """Try again to acquire records, and respond if there are any."""
         ...
-
-
-@dataclass(slots=True)
-class Environment:
-    """What all share partitions of a broker have in common."""
-
-    config: BrokerConfig
-    view: ClusterView
-    store: ShareStateStore
-    remote_reads: RemoteReads
-    clock: Clock
-    rng: random.Random
-    loop: asyncio.AbstractEventLoop
-    log: RateLimitedLog
-    problems: Problems
-    producer: BrokerProducer
-    allows_on_topic: Callable[[str, str, Operation, str], bool]
-    """Decides by a principal, its host, an operation and a topic's name."""
-    letter_turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(CONCURRENT_TURNS))
-    counters: DeliveryCounters = field(default_factory=DeliveryCounters)
-
-    def group_configs(self, group_id: str) -> Mapping[str, str]:
-        """Return the configs that a group sets."""
-        state = self.view.state
-        return state.group_configs.get(group_id, _NO_CONFIGS) if state is not None else _NO_CONFIGS
-
-    def limits(self, group_id: str) -> tuple[int, int]:
-        """Return a group's delivery limit, and the number of records that it may have in flight in a partition."""
-        config = self.config
-        return (
-            self._number(group_id, "share.delivery.count.limit", config.group_share_delivery_count_limit),
-            self._number(
-                group_id, "share.partition.max.record.locks", config.group_share_partition_max_record_locks
-            ),
-        )
-
-    def lock_duration_ms(self, group_id: str) -> int:
-        """Return the time that a group's members have to acknowledge a record."""
-        return self._number(
-            group_id, "share.record.lock.duration.ms", self.config.group_share_record_lock_duration_ms
-        )
-
-    def _number(self, group_id: str, name: str, default: int) -> int:
-        text = self.group_configs(group_id).get(name, "")
-        return int(text) if text.isdecimal() else default
-
-    def may_renew(self, group_id: str) -> bool:
-        """Return whether a group's members may renew their locks."""
-        return self.group_configs(group_id).get("share.renew.acknowledge.enable") != "false"
-
-    def reads_committed(self, group_id: str) -> bool:
-        """Return whether a group gets only committed records."""
-        return self.group_configs(group_id).get("share.isolation.level") == "read_committed"
 
 
 class Owner(Protocol):

@@ -10,7 +10,7 @@ from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.brokers import share_version
 from strandline_broker.api.share_delivery.sessions import ShareSessions
 from strandline_broker.delivery.cache import SharePartitions
-from strandline_broker.delivery.leader import Environment
+from strandline_broker.delivery.environment import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
