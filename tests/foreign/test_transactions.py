@@ -27,7 +27,6 @@ from tests.harness.waiting import wait_for
 pytestmark = pytest.mark.foreign
 PATIENCE_S = 300.0
 PARTITIONS = 3
-EMPTY, ONGOING, PREPARE_COMMIT, COMPLETE_COMMIT = "0124"
 
 
 def test_a_java_client_reads_transforms_and_writes(three_brokers: ThreeBrokers, tmp_path: Path) -> None:
@@ -144,5 +143,5 @@ def test_kafka_dump_log_reads_the_log_of_transactions(
     ]
     (log,) = logs
     said = cluster.java_alone(DUMP_LOG, "--transaction-log-decoder", "--files", str(log)).decode()
-    states = re.findall(rf'"{transactional_id}".*?"transactionStatus":(\d)', said)
-    assert states == [EMPTY, ONGOING, PREPARE_COMMIT, COMPLETE_COMMIT], said
+    states = re.findall(rf'"{transactional_id}".*?"transactionStatus":"(\w+)"', said)
+    assert states == ["Empty", "Ongoing", "PrepareCommit", "CompleteCommit"], said
