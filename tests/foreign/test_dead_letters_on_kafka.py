@@ -5,7 +5,6 @@ import re
 import pytest
 from benchmarks.kafka_jars import CLIENTS_VERSION
 from tests.foreign.cluster import run, show
-from tests.foreign.conftest import SMALL_INTERNAL_TOPICS, group_settings
 from tests.foreign.java_programs import program_command
 from tests.foreign.secured_kafka import SmallKafka
 from tests.harness.dev_cluster import DevCluster
@@ -24,7 +23,7 @@ def results(command, server):
 
 def test_the_letters_are_those_of_kafka(tmp_path_factory):
     command = program_command("DeadLetters")
-    config = SMALL_INTERNAL_TOPICS | group_settings(kafka=True)
+    config = {"offsets.topic.num.partitions": "1", "share.coordinator.state.topic.num.partitions": "1"}
     kafka = KafkaWithDeadLetters(tmp_path_factory.mktemp("kafka"), config=config)
     try:
         kafka.prepare()
