@@ -28,11 +28,11 @@ from strandline_cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_cluster.recovery import is_store_older, named_brokers
+from strandline_cluster.recovery import is_store_older
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.scaling import may_remove, member_count
+from strandline_operator.controller.scaling import broker_count, may_remove, member_count
 from strandline_operator.controller.users import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
@@ -218,7 +218,7 @@ class Cluster:
             state, wanted = self._state(), self._wanted()
             count = member_count(state, wanted, running)
             if self.server.restores and is_store_older(state, leases := self.leases()):
-                count = max(count, running, max(named_brokers(state, leases), default=0) + 1)
+                count = broker_count(state, wanted, running, leases)
             for node in self.nodes[running:count]:
                 self.journal.count("brokers added")
                 node.in_use = True
@@ -257,6 +257,11 @@ class Cluster:
     def suspension(self) -> Suspension:
         """The stored state of `spec.suspended`."""
         return suspension_of(self._state())
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a suspension keeps all brokers stopped. A recovery of the store takes precedence."""
+        return self.suspension.is_stopped and not is_store_older(self._state(), self.leases())
 
     def _wanted(self) -> int:
         (obj,), _ = self.server.list_objects(CLUSTER)

@@ -91,7 +91,7 @@ class Node:
 
     def start(self) -> None:
         """Start the broker, unless it runs or the cluster is suspended."""
-        if self.process is not None or not self.in_use or self.cluster.suspension.is_stopped:
+        if self.process is not None or not self.in_use or self.cluster.is_stopped:
             return
         self.lives += 1
         self.process = process = Process(self.loop, f"{self.host}.{self.lives}")

@@ -93,11 +93,13 @@ class OldStore(LastingFeature):
         self._restore(backup, repositories, details, "stores restored")
         async with asyncio.TaskGroup() as tasks:
             watch = tasks.create_task(self._watch(witnesses))
+            suspension = tasks.create_task(self._follow_restored_suspension())
             administrator = tasks.create_task(self._administer(repositories, details["sync_after"]))
             if details["again_in"] and await self._reaches(details["again_in"], administrator):
                 self._restore(backup, repositories, details, "stores restored again")
             await administrator
             watch.cancel()
+            suspension.cancel()
         if [
             part.topic_id
             for part in cluster.partition_sets()
@@ -178,6 +180,18 @@ class OldStore(LastingFeature):
             await written.wait()
         return not administrator.done()
 
+    async def _follow_restored_suspension(self) -> None:
+        """Stop and start the brokers as Kubernetes would, if the backup was taken during a suspension."""
+        cluster = self.world.cluster
+        while True:
+            while not cluster.is_stopped:
+                await asyncio.sleep(_POLL_S)
+            await asyncio.gather(*(node.stop() for node in cluster.nodes))
+            while cluster.is_stopped:
+                await asyncio.sleep(_POLL_S)
+            for node in cluster.nodes:
+                node.start()
+
     async def _watch(self, witnesses: dict[Node, str]) -> None:
         while True:
             for node, volume_id in witnesses.items():
@@ -198,14 +212,12 @@ class OldStore(LastingFeature):
             recovery = recovery_of(state)
             if (
                 is_synced
+                and not cluster.suspension.phase
                 and recovery.era
                 and recovery.phase is RecoveryPhase.DONE
                 and not is_store_older(state, cluster.leases())
             ):
                 return
-            if self.world.is_healed:
-                for node in cluster.nodes:  # a restored suspension may have prevented the start
-                    node.start()
             for condition in self._conditions():
                 match = _ACTION.search(condition["message"])
                 if match is None or condition["type"] not in ("RecoveryHeld", "HistoriesDiverged"):

@@ -349,6 +349,14 @@ class Worker:
 
     # -- acknowledgements --
 
+    def _is_reloaded(self, delivery: Delivery) -> bool:
+        """Whether the partition has had a new leader epoch since this delivery."""
+        partitions = self._world.live_partitions([delivery.log[0].partition("#")[0]], hidden=True)
+        return any(
+            live.log == delivery.log and live.state.leader_epoch > delivery.leader_epoch
+            for live in partitions
+        )
+
     def _decide(self) -> dict[TopicIdPartition, list[tuple[Delivery, int]]]:
         """Give up the held records, and return an acknowledgement type for each."""
         held, self._held = self._held, {}
@@ -391,6 +399,8 @@ class Worker:
         rows = share_client.rows(response)
         for partition, found in decisions.items():
             error = getattr(rows[partition], "acknowledge_error_code", rows[partition].error_code)
+            if error == ErrorCode.INVALID_REQUEST and self._is_reloaded(found[0][0]):
+                error = ErrorCode.INVALID_RECORD_STATE  # the offsets are beyond all that were acquired since
             self._expect(error, _ACK_ERRORS, f"an acknowledgement in {partition}")
             client.journal.event(
                 f"{client.name} acknowledges {found[0][0].log} {_batches(found)}: {ErrorCode(error).name}"

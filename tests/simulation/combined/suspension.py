@@ -75,7 +75,7 @@ class Suspension(Feature):
         before, after = ClusterState.from_object(old), ClusterState.from_object(new)
         phases = suspension_of(before).phase, suspension_of(after).phase
         self.journal.count("suspensions", phases == (SuspensionPhase.STOPPING, SuspensionPhase.SUSPENDED))
-        if phases[0] and after.leaving != before.leaving:
+        if phases[0] and after.leaving != before.leaving and not before.recovery.is_frozen:
             self.journal.violation("scaled while suspended", f"{before.leaving} became {after.leaving}")
 
     def pending(self) -> Iterable[Finding]:
