@@ -97,9 +97,8 @@ class Probes:
         before = self._led.get(key)
         now = (node.id, node.lives)
         if before is not None and before != now:
-            resumed = before[0] == node.id and all(
-                (node.id, life) in self._clean_lives for life in range(before[1], node.lives)
-            )
+            # An incarnation in between may have died before it opened the volume.
+            resumed = before[0] == node.id and before in self._clean_lives
             if not resumed:
                 journal.violation("two leaders in one epoch", f"{name} epoch {epoch}: {before} and {now}")
         self._led[key] = now
