@@ -50,6 +50,7 @@ class Flush(Feature):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._client: SimClient | None = None
+        self._requesting = asyncio.Lock()
         self._topic = world.schedule.topics[0].name
         self._last_offset = self._committed = 0
         # The time of each request, and the offset that was committed by then.
@@ -73,8 +74,9 @@ class Flush(Feature):
         await self._commit_offset(self._client)
         cluster = self.world.cluster
         store = cluster.admin_store()
-        obj = await store.get(CLUSTER, cluster.name)
-        await swap_annotation(store, CLUSTER, obj, ANNOTATION_REQUEST, f"step-{len(self._requests)}")
+        async with self._requesting:  # requests that have waited for a recovery continue together
+            obj = await store.get(CLUSTER, cluster.name)
+            await swap_annotation(store, CLUSTER, obj, ANNOTATION_REQUEST, f"step-{len(self._requests)}")
 
     async def _commit_offset(self, client: SimClient) -> None:
         for _ in range(_COMMIT_ATTEMPTS):
