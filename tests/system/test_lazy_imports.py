@@ -106,13 +106,7 @@ def test_a_broker_without_connections_loads_no_cryptography(token_file):
     names = printed_words(INTER_BROKER + "asyncio.run(opened).peers(None)\nprint(*sys.modules)", token_file)
     loaded = [name.removeprefix("strandline_broker.") for name in names]
     found = [name for name in loaded if name.startswith("security.") or name.endswith("sasl")]
-    assert sorted(found) == [
-        "security.acl",
-        "security.exchange",
-        "security.principals",
-        "security.quotas",
-        "wire.sasl",
-    ]
+    assert sorted(found) == ["security.exchange", "security.principals", "wire.sasl"]
 
 
 def test_the_first_connections_load_and_derive_nothing_after_the_warm_up(token_file):

@@ -5,7 +5,6 @@ Request bodies and responses have the form that `strandline_broker.wire.cold` de
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 import threading
@@ -95,6 +94,8 @@ class ProtocolAdmin:
     """A thread-safe client that connects on first use. All methods raise ClickException."""
 
     def __init__(self, target: Target) -> None:
+        import asyncio  # It is slow to load, and most commands need only librdkafka.
+
         self._target = target
         self._lock = threading.Lock()
         # With a factory, the runner does not make its loop the thread's current one.
@@ -212,6 +213,7 @@ class ProtocolAdmin:
 
     def _run(self, exchange: Callable[[Router], Awaitable[T]], timeout_s: float = TIMEOUT_S) -> T:
         """Run a coroutine function on the client's event loop, and map the client's exceptions."""
+        import asyncio
 
         async def run(router: Router) -> T:
             # The loop has not run since the last call, so let it notice connections that brokers have closed.
