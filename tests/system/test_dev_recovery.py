@@ -19,7 +19,7 @@ def test_a_lost_store_is_rebuilt_from_the_chosen_volume(tmp_path):
         pass
     for path in directory.glob("cluster.db*"):
         path.unlink()
-    shutil.rmtree(directory / "broker-0")
+    own_volume = (directory / "broker-0").rename(tmp_path / "own")
     (other / "broker-0").rename(directory / "broker-0")
 
     def recover(*options):
@@ -29,7 +29,9 @@ def test_a_lost_store_is_rebuilt_from_the_chosen_volume(tmp_path):
         (incident,) = re.findall(r"HistoriesDiverged: .*strandline recover --from (\w+)/", cluster.tail())
         recover("--from", f"{incident}/1")
         wait_for(lambda: f"--accept {incident}" in recover(), cluster.tail)
-    shutil.rmtree(directory / "broker-0" / "data")
+    # If broker 0 stopped last, its own volume has the only in-sync replica of some partitions.
+    shutil.rmtree(directory / "broker-0")
+    own_volume.rename(directory / "broker-0")
     with DevCluster(directory) as cluster:
         assert f"strandline recover --accept {incident}" in cluster.tail()
         recover("--accept", incident)

@@ -42,6 +42,8 @@ CANNOT_RUN = {
     "strandline dev ": "runs until it is stopped; this test's cluster is one",
     "strandline console": "runs until it is stopped; test_console.py starts it",
     "strandline topics copy": "needs the records of an earlier day; tests/cluster/mirrors/test_topic_copy.py has them",
+    "strandline consume orders --partition 2 --from 42": "needs a malformed batch that an earlier version stored",
+    "strandline groups reset billing --topic orders --partition 2": "needs a group that such a batch blocks",
     "strandline tier flush --namespace": "needs Kubernetes",
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
