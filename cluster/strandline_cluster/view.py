@@ -676,12 +676,16 @@ class ClusterCache:
     def from_bytes(self, data: bytes) -> list[Change]:
         """Load the output of `to_bytes` and any appended changes.
 
-        Raises ValueError if the data is corrupt, has another format or belongs to another cluster.
+        Raises ValueError if the data is corrupt, has another format or belongs to another cluster. Nothing is loaded then.
         """
         header, newline, rest = data.partition(b"\n")
         body, *lines = rest.split(b"\n")
         if not newline or header != b"%s %08x" % (_MAGIC, zlib.crc32(body)):
             raise ValueError("the saved cluster state is damaged or has an unknown format")
+        if lines and not _is_intact(lines[-1]):
+            lines.pop()  # a torn final write, which the broker never acted on
+        if not all(map(_is_intact, lines)):
+            raise ValueError("an appended change in the saved cluster state is damaged")
         saved = orjson.loads(body)
         if saved["cluster"] != self.cluster_name:
             raise ValueError(f"the saved cluster state is of {saved['cluster']}, not of {self.cluster_name}")
@@ -690,11 +694,7 @@ class ClusterCache:
         changes = [change for kind, objects in found.items() for change in self.replace(kind, objects)]
         self._load_deleted_cluster(saved)
         self.provenance.load(saved)
-        for number, line in enumerate(lines, 1):
-            if line[:9] != b"%08x " % zlib.crc32(line[9:]):
-                if number == len(lines):
-                    break  # a torn final write, which the broker never acted on
-                raise ValueError("an appended change in the saved cluster state is damaged")
+        for line in lines:
             changes += self._apply_appended(orjson.loads(line[9:]))
         return changes
 
@@ -706,6 +706,10 @@ class ClusterCache:
             yield from filter(None, (self._remove(kind, name) for name in names))
         self.provenance.load(saved)
         self._load_deleted_cluster(saved)
+
+
+def _is_intact(appended_line: bytes) -> bool:
+    return appended_line[:9] == b"%08x " % zlib.crc32(appended_line[9:])
 
 
 def _with_checksum(prefix: bytes, document: Document) -> bytes:

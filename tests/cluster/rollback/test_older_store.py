@@ -501,3 +501,20 @@ def test_a_volume_of_another_cluster_never_overwrites_the_store(tmp_path):
             await site.assert_serves()
 
     run(scenario())
+
+
+def test_a_broker_whose_saved_view_is_damaged_takes_part_without_it(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            snapshot, _, (damaged, intact) = await fail_over(site)
+            await site.crash_all()
+            saved_view = dict(site.made.disk(damaged).files())[volume.STATE_FILE]
+            saved_view.flip(saved_view.data.rindex(b"\n") - 1, 1)
+            site.server.restore(snapshot)
+            await site.new_controller()
+            site.launch(0, 1, 2)
+            await site.recovered()
+            assert site.recovery.witnesses == (intact,)
+            await site.assert_serves(b"old", b"new")
+
+    run(scenario())
