@@ -90,5 +90,7 @@ class Balancing(Feature):
         (self._unfinished.discard if rebalance.ended else self._unfinished.add)(rebalance.name)
 
     def pending(self) -> list[Finding]:
-        """Every Rebalance must end."""
-        return [("stuck", f"Rebalance {name} has not ended") for name in sorted(self._unfinished)]
+        """Every Rebalance must end, unless a restore of the store has removed it."""
+        objects, _ = self.world.cluster.server.list_objects(REBALANCE)
+        unfinished = self._unfinished.intersection(obj["metadata"]["name"] for obj in objects)
+        return [("stuck", f"Rebalance {name} has not ended") for name in sorted(unfinished)]
