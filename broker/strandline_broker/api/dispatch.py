@@ -401,6 +401,7 @@ class Dispatcher:
     def connection_lost(self, connection: Connection, /) -> None:
         """Discard the pending requests of a closed connection."""
         self._held_connections.pop(connection, None)
+        self._produce.connection_lost(connection)
         self._fetch.connection_lost(connection)
         self._held.connection_lost(connection)
         if self._share is not None:

@@ -27,7 +27,10 @@ write is acknowledged immediately (page cache) or when the flusher reports its s
 
 A task stages three kinds of batches later: those whose records must be validated in a thread, those of a burst that has
 used up its time, and the first batch of a transaction in a partition, which must be verified with the coordinator. The
-connection is muted until the response, which preserves the order of its batches. Other connections are unaffected.
+connection is muted until the response, which preserves the order of its batches.
+
+While the deferred batches fill `MAX_LATE_BYTES`, every new request is held before any of its batches is staged. Its
+connection pauses, and its frame stays in the network layer's request memory. A rejection would lose or reorder records.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.limits import LimitReached, RateLimitedLog
+from strandline_broker.limits import RateLimitedLog, note_reached
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.producers import IS_OPEN
 from strandline_broker.log.validate import DeepValidationRequiredError, validate_records
@@ -91,7 +94,7 @@ logger = logging.getLogger(__name__)
 
 _NO_ERRORS: Mapping[str | bytes, KafkaError] = {}
 MAX_LATE_BYTES = 64 << 20
-"""Most bytes of deferred batches, across all clients, that await record validation or transaction verification."""
+"""Requests wait while the deferred batches of all clients have this size. The last admitted request may exceed it."""
 _BURST_S = 0.05
 """How long one connection's batches are validated before others get a turn. A few bytes can take a millisecond."""
 _TURN_S = 0.002
@@ -244,14 +247,17 @@ class ProduceHandler:
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
         self._deferred_bytes = 0
+        # The connections that wait for `_deferred_bytes` to drop, in order of arrival.
+        self._held_connections: dict[Connection, None] = {}
         self._deferred_tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
-        """Stage one request for `end_of_burst` to write. Return HOLD while it must wait for leadership or for its quota."""
+        """Stage one request for `end_of_burst` to write. Return HOLD to wait for memory, leadership or a quota."""
+        if self._deferred_bytes >= MAX_LATE_BYTES:
+            return self._hold_for_memory(connection)
         request = decode_produce(frame, header.body_offset, header.api_version)
-        acks = request.acks
+        acks, topic_errors = request.acks, _NO_ERRORS
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
-        topic_errors = _NO_ERRORS
         transactional = request.transactional_id is not None
         may_write = not self._access.is_on or self._access.has_cached_write_access(connection, request.topics)
         if not may_write or transactional or acks not in _ACKS:
@@ -269,11 +275,10 @@ class ProduceHandler:
             self._paced = connection
             self._paced_bytes += len(frame)
         self._burst_deadline = burst_deadline = self._burst_deadline or now + _BURST_S
-        by_key = self._replicas.by_key
         for key, parts in request.topics:
             rows: list[ProduceResult] = []
             operation.topics.append((key, rows))
-            topic = by_key.get(key)
+            topic = self._replicas.by_key.get(key)
             topic_error = topic_errors.get(key) if topic_errors else None
             for index, records in parts:
                 row = ProduceResult()  # `new_result`, inlined
@@ -315,6 +320,25 @@ class ProduceHandler:
             connection.close("an acks=0 produce request was rejected")
         return self._staged(connection, operation, deferred, request.transactional_id)
 
+    def _hold_for_memory(self, connection: Connection) -> Pending:
+        note_reached(
+            "batches_to_look_into",
+            "producers are paused, because too many batches await record validation or transaction verification",
+        )
+        self._held_connections[connection] = None
+        return HOLD
+
+    def _release_memory(self, deferred: list[_DeferredBatch]) -> None:
+        self._deferred_bytes -= sum(len(batch.batch) for batch in deferred)
+        if self._deferred_bytes < MAX_LATE_BYTES:
+            connections, self._held_connections = self._held_connections, {}
+            for connection in connections:
+                connection.resume()
+
+    def connection_lost(self, connection: Connection) -> None:
+        """Forget a closed connection."""
+        self._held_connections.pop(connection, None)
+
     def _topic_errors(
         self, connection: Connection, request: ProduceRequest
     ) -> Mapping[str | bytes, KafkaError]:
@@ -344,7 +368,7 @@ class ProduceHandler:
         """Start staging any deferred batches, and return the pending response. With acks=0 there is usually none."""
         if deferred:
             operation.mute = True
-            operation.unsettled += len(deferred)
+            operation.unsettled += len(deferred) + 1  # the task counts too
             task = asyncio.get_running_loop().create_task(
                 self._stage_deferred(connection, operation, deferred, transactional_id)
             )
@@ -384,17 +408,8 @@ class ProduceHandler:
         config: LogConfig | None,
         verification: Verification | None,
     ) -> None:
-        """Copy a batch to a request's `deferred`. Raises the retriable KafkaError(REQUEST_TIMED_OUT) if too many wait."""
-        size = len(records)
-        # A quarter is reserved for the first batches of requests, so that one large request cannot shut out all others.
-        limit = MAX_LATE_BYTES * 3 // 4 if deferred else MAX_LATE_BYTES
-        if self._deferred_bytes and self._deferred_bytes + size > limit:
-            raise LimitReached(
-                "batches_to_look_into",
-                ErrorCode.REQUEST_TIMED_OUT,
-                "too many batches are waiting for record validation or transaction verification; try again",
-            )
-        self._deferred_bytes += size
+        """Copy a batch to a request's `deferred`."""
+        self._deferred_bytes += len(records)
         deferred.append(
             _DeferredBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
         )
@@ -430,7 +445,9 @@ class ProduceHandler:
             logger.exception("staging batches for %r failed", deferred[0].partition)
             connection.close("staging a batch failed")
         finally:
-            self._deferred_bytes -= sum(len(batch.batch) for batch in deferred)
+            # The held connections resume before the response unmutes this one, so that it cannot starve them.
+            self._release_memory(deferred)
+            operation.partition_done(_NO_ROW)
 
     async def _verify_with_coordinator(
         self, operation: ProduceOperation, deferred: list[_DeferredBatch], transactional_id: str

@@ -7,14 +7,18 @@ import itertools
 from types import SimpleNamespace
 
 import pytest
-from tests.harness import virtual_run
+from tests.harness import raw_client, virtual_run
 from tests.harness.api.produce_support import Bench
+from tests.harness.in_process import run
 from tests.harness.log.support import make_batch, many_records
+from tests.harness.trio import TOPIC, trio
 
 from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import BATCH_RECORDS_MIN, LogConfig
 from strandline_broker.net.connection import HOLD
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch, read_header
 from strandline_broker.wire.compression import Compression
 
 
@@ -65,20 +69,42 @@ def test_too_many_records_are_rejected_at_once() -> None:
     virtual_run.run(scenario())
 
 
-def test_the_queue_of_batches_awaiting_validation_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("acks", [0, -1])
+def test_connections_take_turns_when_the_queue_is_full(tmp_path, monkeypatch, acks) -> None:
     async def scenario() -> None:
-        bench = Bench()
-        batch = many_records(50_000)
-        monkeypatch.setattr(produce, "MAX_LATE_BYTES", len(batch))
-        first = bench.send(batch)
-        second = bench.send(batch)
-        assert second is not None
-        assert second.done, "refused, and to be tried again"
-        assert (await bench.answer(second))[0].error_code == ErrorCode.REQUEST_TIMED_OUT
-        assert (await bench.answer(first))[0].error_code == 0
-        assert (await bench.answer(bench.send(batch)))[0].base_offset == 50_000
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=1)
+            leader = await three.in_sync(1)
+            log, producer_ids = leader.replicas.find(TOPIC, 0).log, []
 
-    virtual_run.run(scenario())
+            async def validate_slowly(job):
+                await asyncio.sleep(1)
+                batch = job()
+                producer_ids.append(read_header(batch).producer_id)
+                return batch
+
+            monkeypatch.setattr(produce, "MAX_LATE_BYTES", 1)
+            monkeypatch.setattr(produce, "in_thread", validate_slowly)
+            async with three.client(leader) as first, three.client(leader) as second:
+                for producer_id, client in enumerate((first, second)):
+                    for sequence in range(3):
+                        batch = build_batch(
+                            [Record(-1, 1_700_000_000_000, None, bytes(2 << 20), ())],
+                            compression=Compression.ZSTD,
+                            producer_id=producer_id,
+                            producer_epoch=0,
+                            base_sequence=sequence,
+                        )
+                        request = raw_client.produce(TOPIC, {0: batch}, acks=acks)
+                        client.send(ApiKey.PRODUCE, raw_client.PRODUCE_V, request)
+                    await asyncio.sleep(0.1)
+                await asyncio.sleep(1.5)
+                assert log.end_offset == 1, "only one batch fits into the queue"
+                await asyncio.sleep(6)
+            assert log.end_offset == 6
+            assert producer_ids == [0, 1] * 3
+
+    run(scenario())
 
 
 def test_a_request_that_times_out_in_validation_appends_nothing() -> None:
