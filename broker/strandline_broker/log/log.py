@@ -32,6 +32,7 @@ import threading
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import groupby
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from crc32c import crc32c
@@ -89,7 +90,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.epochs import LeaderEpochs
-    from strandline_broker.log.producers import ProducerEntry, Verification
+    from strandline_broker.log.producers import ProducerEntry, ReplayGap, Verification
     from strandline_broker.log.spares import Spares
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
@@ -438,6 +439,11 @@ class Log:
             for damaged in segment.damage
             if damaged.end_offset > self.start_offset
         ]
+
+    @property
+    def replay_gaps(self) -> list[ReplayGap]:
+        """The damaged ranges above the log start that the producer state lacks until `replay_producers`."""
+        return [gap for gap in self.producers.replay_gaps if gap.end_offset > self.start_offset]
 
     def report_damage(self, offset: int) -> None:
         """Have the segment that contains `offset` verified and repaired, because a reader has found it corrupt."""
@@ -865,7 +871,8 @@ class Log:
                 roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
         offset, data = earlier or (self.end_offset, b"")
-        if not self.snapshots or self.snapshots[-1] < offset:
+        # After a restart, a snapshot of an incomplete state would pass for a complete one.
+        if not self.replay_gaps and (not self.snapshots or self.snapshots[-1] < offset):
             self._write_snapshot(offset, data or encode_snapshot(self.producers))
         self._sync_companions(min(roll_offset, self.end_offset))
 
@@ -922,8 +929,14 @@ class Log:
         while self.snapshots and self.snapshots[-1] > offset:
             self._remove_snapshot(self.snapshots.pop())
         self.producers.settle_transactions(high_watermark)
-        self._load_producers()
+        had_gaps = bool(self.replay_gaps)
+        aborted = [entry for entry in self._load_producers() if entry.last_offset >= offset]
         self.producers.settle_transactions(high_watermark)
+        if had_gaps:
+            # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
+            for number, entries in groupby(aborted, lambda entry: self.segment_of(entry.last_offset)):
+                self.segments[number].index_for_transactions().correct(entries)
+            self.flush_transactions()
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1108,6 +1121,8 @@ class Log:
 
     def has_aborted_transactions(self, offset: int) -> bool:
         """Return whether the log may contain aborted records at or after `offset`."""
+        if self.producers.replay_gaps:
+            return True  # a gap may hide an abort marker
         return any(segment.transactions is not None for segment in self.segments[self.segment_of(offset) :])
 
     def end_of(self, offset: int, records: FileSlice) -> int:
@@ -1120,6 +1135,11 @@ class Log:
 
         Complete for an `end` that is not beyond the last stable offset. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
+        for gap in self.replay_gaps:
+            if max(start, gap.undecided_from) < min(end, gap.first_offset):
+                raise self._storage_error(
+                    f"the outcome of a transaction is unknown until offset {gap.first_offset} is repaired"
+                )
         found: list[AbortedTransaction] = []
         try:
             for segment in self.segments[self.segment_of(start) :]:
@@ -1235,7 +1255,8 @@ class Log:
         self.dirty_directories.add(self.directory)
         self.sync()
 
-    def _load_producers(self) -> None:
+    def _load_producers(self) -> list[AbortedTransaction]:
+        """Load the producer state, and return the replayed aborts, which the indexes normally have already."""
         self.snapshots = load_producers(
             self.producers,
             self.segments,
@@ -1245,7 +1266,7 @@ class Log:
             self.now_ms,
             self._remove_snapshot,
         )
-        self.producers.take_aborted()  # the transaction indexes already have these entries
+        return self.producers.take_aborted()
 
     def _remove_snapshot(self, offset: int) -> None:
         self.changes.add(partial(self.disk.remove, snapshot_path(self.directory, offset)))

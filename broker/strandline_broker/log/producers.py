@@ -130,6 +130,15 @@ class ProducerEntry(NamedTuple):
         return self.batches[-1].last_offset if self.batches else NO_OFFSET
 
 
+class ReplayGap(NamedTuple):
+    """The damaged offsets `[first_offset, end_offset)` that a replay has skipped. They may begin or end transactions."""
+
+    first_offset: int
+    end_offset: int
+    undecided_from: int
+    """The first offset of the oldest transaction that was open at the gap, or `first_offset` if there was none."""
+
+
 class Verification:
     """A pending check with the coordinator that this partition belongs to a transaction, made before its first batch.
 
@@ -167,6 +176,7 @@ class ProducerState:
         "first_unstable_offset",
         "map_end_offset",
         "max_producers",
+        "replay_gaps",
     )
 
     def __init__(
@@ -182,6 +192,8 @@ class ProducerState:
         """First offset of the oldest transaction that is not settled; `ALL_SETTLED` if there is none."""
         self.committed_end = LONG_MAX
         """The last high watermark reported to the log. The actual high watermark may be higher."""
+        self.replay_gaps: tuple[ReplayGap, ...] = ()
+        """The ranges whose batches this state lacks, in order."""
         # Most logs never have a transaction.
         self._transactions: Transactions | None = None
         self._verifying: OrderedDict[int, Verification] = OrderedDict()
@@ -424,6 +436,12 @@ class ProducerState:
             producer_id, epoch, batches, timestamp, coordinator_epoch, NO_OFFSET
         )
 
+    def note_gap(self, first_offset: int, end_offset: int) -> None:
+        """Record that a replay skips the damaged offsets `[first_offset, end_offset)`."""
+        oldest = self.oldest_open_transaction
+        undecided_from = oldest.txn_first_offset if oldest is not None else first_offset
+        self.replay_gaps += (ReplayGap(first_offset, end_offset, undecided_from),)
+
     def settled_entries(self) -> list[ProducerEntry]:
         """Return the entries as `undo` would leave them."""
         return [entry for entry in (self._entries | self._undo).values() if entry is not None]
@@ -481,6 +499,7 @@ class ProducerState:
         """Replace the state with a snapshot's entries, omitting expired producers."""
         self._undo.clear()
         self._verifying.clear()
+        self.replay_gaps = ()
         self._entries = {entry.producer_id: entry for entry in entries}
         self.map_end_offset = map_end_offset
         self._transactions = None
@@ -573,13 +592,22 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
     first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
     for segment in segments[first:]:
         segment.was_replayed = True
+        gaps = [
+            (damaged.first_offset, damaged.end_offset)
+            for damaged in segment.damage
+            if damaged.end_offset > start_offset and damaged.first_offset < end_offset
+        ]
         try:
             for position, header in segment.intact_headers(segment.position_of(start_offset)):
                 if header.base_offset >= end_offset:
                     break
+                while gaps and gaps[0][0] < header.base_offset:
+                    producers.note_gap(*gaps.pop(0))
                 note_batch(producers, segment, position, header)
         except CorruptBatch as error:
             logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
+        for gap in gaps:
+            producers.note_gap(*gap)
     producers.settle()
 
 

@@ -135,6 +135,11 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
         self._cuts += 1
         self._stored, self._tail = 0, [*transactions, *later]
 
+    def correct(self, transactions: Iterable[AbortedTransaction]) -> None:
+        """Add transactions, replacing the entries that have the same markers. Raises DiskError."""
+        by_marker = {entry.last_offset: entry for entry in (*self._read(0, len(self)), *transactions)}
+        self.replace_first(len(self), [by_marker[offset] for offset in sorted(by_marker)])
+
     def _first_from(self, offset: int) -> int:
         """Return the number of the first entry whose marker is at or above an offset."""
         return bisect_left(

@@ -187,6 +187,9 @@ class Repairs(DamageWatcher):
                 for segment, damaged in log.damage:
                     if _is_current(log, segment, damaged):
                         await self._repair_range(partition, segment, damaged, sources, attempts)
+                # Damage can also end without a patch, for example if a second read returns the correct bytes.
+                if log.replay_gaps and not (log.damage or log.failed):
+                    log.replay_producers(log.replay_gaps[0].first_offset, partition.high_watermark)
             except (OSError, KafkaError) as error:
                 logger.error("%r: the repair failed and will be retried: %s", partition, error)
             finally:
@@ -273,7 +276,7 @@ class Repairs(DamageWatcher):
         if (
             segment.was_replayed
             and not log.staged
-            and (has_producers or log.first_unstable_offset != ALL_SETTLED)
+            and (has_producers or log.replay_gaps or log.first_unstable_offset != ALL_SETTLED)
         ):
             log.replay_producers(damaged.first_offset, self._replicas.high_watermark_of(log))
         await verify_range(

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 LEADER_CHANGED = "the leader changed"
 NOT_SERVING = "the leader is not serving"
+AWAITS_REPAIR = "the open transactions are unknown until damaged records are repaired"
 BLOCKED_SHARE = 0.25
 MAX_BLOCKED_S = 900.0
 """A partition is left uncovered if its upload is blocked after this share of the interval, or after this time."""
@@ -53,6 +54,9 @@ class PartitionCuts:
             self.uncovered[key] = NOT_SERVING
             return
         partition = archiver.partition
+        if partition.log.replay_gaps:
+            self.uncovered[key] = AWAITS_REPAIR
+            return
         assert partition.tier is not None, "only tiered partitions are archived"
         partition.tier.freeze(partition.last_stable_offset)
         self._frozen[key] = archiver
@@ -68,8 +72,11 @@ class PartitionCuts:
 
     def cut(self) -> None:
         """Note where each partition ends. Commits are held meanwhile, so this touches neither the disk nor the bucket."""
-        for key, archiver in self._frozen.items():
-            self._cuts[key] = _cut_of(archiver.partition)
+        for key, archiver in list(self._frozen.items()):
+            if archiver.partition.log.replay_gaps:
+                self._leave_uncovered(key, AWAITS_REPAIR)
+            else:
+                self._cuts[key] = _cut_of(archiver.partition)
 
     async def upload(self, interval_s: float) -> None:
         """Return when every partition is covered or uncovered."""

@@ -1,0 +1,84 @@
+"""The transactions of a log whose recovery has skipped a damaged batch, before and after the repair."""
+
+from unittest.mock import Mock
+
+import pytest
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS
+
+from strandline_broker.errors import KafkaError
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
+from strandline_broker.tiering.points.cuts import PartitionCuts
+from strandline_broker.wire.batch import Record, build_batch, iter_batches
+
+
+def damaged_log(offset, *outcomes):
+    """Write transactions of one record, damage `offset` and recover. Return the log and a function that repairs it."""
+    disk = SimDisk()
+    log = Log.open(disk, "t-0", LogConfig(), now_ms=NOW_MS, clean=False)
+    producer = {"producer_id": 7, "producer_epoch": 0}
+    for sequence, committed in enumerate(outcomes):
+        batch = build_batch(
+            [Record(-1, NOW_MS, None, b"value", ())], base_sequence=sequence, transactional=True, **producer
+        )
+        verification = log.producers.verify(7, 0, sequence, bumps_epoch=False)
+        log.stage(memoryview(bytearray(batch)), 0, NOW_MS, None, verification)
+        log.stage_marker(
+            0, NOW_MS, coordinator_epoch=0, committed=committed, transaction_version=1, **producer
+        )
+        log.commit()
+    log.sync()
+    inode = dict(disk.files())[log.active.path]
+    intact = bytes(inode.data)
+    position, header = list(iter_batches(intact))[offset]
+    inode.flip(position + header.size - 2)
+    log = Log.open(disk, "t-0", LogConfig(), now_ms=NOW_MS, clean=False, recovery_point=log.end_offset)
+
+    def repair():
+        ((segment, damaged),) = log.damage
+        segment.patch(damaged, intact[damaged.start : damaged.end])
+        log.replay_producers(offset, log.end_offset)
+
+    return log, repair
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_transaction_does_not_take_the_outcome_of_the_next_one(committed):
+    log, _ = damaged_log(3, True, committed, not committed)
+    assert log.aborted_transactions(0, 2) == []
+    assert log.has_aborted_transactions(2)
+    with pytest.raises(KafkaError, match="until offset 3 is repaired"):
+        log.aborted_transactions(2, 3)
+
+
+@pytest.mark.parametrize("offset", range(4))
+def test_the_index_is_correct_as_soon_as_the_producers_are_replayed(offset):
+    log, repair = damaged_log(offset, True, False)
+    repair()
+    assert log.aborted_transactions(0, 4) == [(7, 2, 3, 4)]
+
+
+def test_an_incomplete_state_gets_no_snapshot():
+    log, repair = damaged_log(1, True)
+    log.take_snapshot()
+    assert log.snapshots == []
+    repair()
+    log.take_snapshot()
+    assert log.snapshots == [2]
+
+
+@pytest.mark.parametrize("offset", [0, 1], ids=["record", "marker"])
+def test_a_restore_point_cuts_the_partition_only_after_the_repair(offset):
+    log, repair = damaged_log(offset, True)
+    archiver = Mock(leader_epoch=0, partition=Mock(log=log))
+
+    def is_cut():
+        cuts = PartitionCuts(Mock(archiver=lambda _: archiver), Mock())
+        cuts.freeze(("t", 0), 0)
+        cuts.cut()
+        return not cuts.uncovered
+
+    assert not is_cut()
+    repair()
+    assert is_cut()
