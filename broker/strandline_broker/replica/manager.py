@@ -911,7 +911,9 @@ class ReplicaManager:
                 )
             return
         self._waiting.discard((partition.topic_id, partition.index))
-        partition.note_membership(is_in_sync=self._own_ref in state.isr)
+        # A saved view proves nothing, because it may be as old as the log.
+        if self._own_ref not in state.isr and self._view.fresh_since is not None:
+            partition.note_outside_isr()
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
     def _log_idle_once(self, partition: Partition, reason: str) -> None:

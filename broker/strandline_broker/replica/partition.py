@@ -144,7 +144,6 @@ class Partition:
         "_staged",
         "_until_committed",
         "_until_synced",
-        "_was_outside_isr",
         "bytes_in",
         "bytes_out",
         "fetch_waiters",
@@ -202,7 +201,7 @@ class Partition:
         log.producers.settle_transactions(self.high_watermark)
         self._size_at_high_watermark = log.size_bytes
 
-        self.is_leader = self._is_proven = self._was_outside_isr = False
+        self.is_leader = self._is_proven = False
         self.leader_id = self.leader_epoch = self._end_at_role_start = -1
         self.leadership: Leadership | None = None
         self.isr_size = 0
@@ -406,11 +405,9 @@ class Partition:
             self.log.last_epoch == self.leader_epoch or self.log.end_offset == self._end_at_role_start
         )
 
-    def note_membership(self, *, is_in_sync: bool) -> None:
-        """Record whether this follower is in the ISR. A leader adds only a follower that has caught up."""
-        if is_in_sync and self._was_outside_isr and self.lag == 0:
-            self._is_proven = True
-        self._was_outside_isr = not is_in_sync
+    def note_outside_isr(self) -> None:
+        """Treat the log as proven, because this follower must catch up before a leader adds it to the ISR again."""
+        self._is_proven = True
 
     def resign(self, leader_id: int, leader_epoch: int) -> None:
         """Stop leading, fail pending appends and wake fetches. `leader_id` is the new leader, or -1 if there is none."""

@@ -41,6 +41,7 @@ class Broker:
     def __init__(self) -> None:
         self.disk = SimDisk()
         self.view: Any = ClusterCache("dev")
+        self.view.fresh_since = 0.0
         self.followed: list[int] = []
         self.start()
 
