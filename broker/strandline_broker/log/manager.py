@@ -599,9 +599,12 @@ class LogManager:
         A log that cannot be deleted is reported and does not affect the others. The next call retries it.
         """
         for name in [name for name, held in self._diverged.items() if held == topic_id]:
-            del self._diverged[name]
-            self._remove_in_background(self._path(name))
-        return self.delete([key for key, held in self._topic_ids.copy().items() if held == topic_id])
+            # An interrupted removal may have deleted the topic id, so only the name tells the next start to continue.
+            if doomed := self._rename_to_delete(name):
+                del self._diverged[name]
+                self._remove_in_background(self._path(doomed))
+        keys = [key for key, held in self._topic_ids.copy().items() if held == topic_id]
+        return self.delete(keys) and topic_id not in self._diverged.values()
 
     def delete(self, keys: Collection[TopicPartition]) -> bool:
         """Permanently delete logs, and return whether all were deleted. Errors are handled as in `purge`."""
