@@ -27,12 +27,16 @@ class UserHold:
         self.era = era
         # The UID and generation with which each User was first seen, by key.
         self._restored: dict[str, tuple[str, int]] = {}
+        # The Users of the first comparison, or None before it. Any other User may have been created during the hold.
+        self._initial_uids: set[str] | None = None
 
     def restrict(self, plans: dict[str, Plan], stored: Mapping[str, StoredRules]) -> list[str]:
         """Replace the plans that the hold affects, and return the differences."""
         self._restored = {
             key: version for key, version in self._restored.items() if key in plans or key in stored
         }
+        if self._initial_uids is None:
+            self._initial_uids = {plan.user.uid for plan in plans.values() if plan.user is not None}
         differences = []
         for key, plan in sorted(plans.items()):
             if plan.user is None and key in self._restored:
@@ -43,7 +47,11 @@ class UserHold:
                 is_edited = self._restored.setdefault(key, version) != version
             if plan.rules is None or plan.narrows is not None:
                 continue  # These plans keep the stored rules, within the limits of the recovered tenants.
-            held = _held_plan(plan, stored.get(key), is_edited=is_edited)
+            # Deny rules and quotas must precede a password, and a new User may be meant to block a client at once.
+            needs_limits = plan.user is not None and (
+                is_edited or plan.user.has_password or plan.user.uid not in self._initial_uids
+            )
+            held = _held_plan(plan, stored.get(key), is_edited=is_edited, needs_limits=needs_limits)
             if changes := list(_changes(held, plan)):
                 plans[key] = replace(held, problem=plan.problem or held_problem(changes))
                 label = plan.owner if plan.user is not None else f"{plan.owner} is missing"
@@ -51,15 +59,16 @@ class UserHold:
         return differences
 
 
-def _held_plan(plan: Plan, stored: StoredRules | None, *, is_edited: bool) -> Plan:
+def _held_plan(plan: Plan, stored: StoredRules | None, *, is_edited: bool, needs_limits: bool) -> Plan:
+    """Return the plan for the hold. With `needs_limits`, a User without stored rules gets its Deny rules and quotas."""
     declared = plan.rules or ()
     rules = stored.enforced.rules if stored is not None else ()
-    # A User without stored rules gets its Deny rules, because they must precede its password.
-    if is_edited or not rules:
+    if is_edited or (needs_limits and not rules):
         denying = (rule for rule in (*rules, *declared) if rule.permission is Permission.DENY)
         kept = (rule for rule in rules if rule in declared)
         rules = tuple(dict.fromkeys([*denying, *kept]))[:MAX_RULES]
-    quotas = stored.enforced.quotas if stored is not None else plan.quotas
+    first_quotas = plan.quotas if needs_limits else ()
+    quotas = stored.enforced.quotas if stored is not None else first_quotas
     return replace(plan, rules=rules, quotas=quotas, narrows=stored)
 
 

@@ -270,6 +270,26 @@ def test_old_users_change_no_acl_but_new_revocations_apply(play):
     play(scenario)
 
 
+def test_a_removed_deny_rule_and_quota_wait_but_a_new_user_is_limited_at_once(play):
+    deny = {"type": "deny", "resource": {"type": "topic", "name": "orders"}, "operations": ["Read"]}
+    unlimited = {"clusterRef": {"name": "demo"}, "authentication": {"type": "oauth"}}
+    limited = unlimited | {"quotas": {"producerByteRate": 1024}, "authorization": {"acls": [deny]}}
+
+    async def scenario(bench):
+        await put(bench.store, USER, "alice", unlimited)
+        async with bench.restore():
+            await put(bench.store, USER, "alice", limited)
+        assert "User alice: it gains Deny Read on Topic orders; User alice: its quota" in await bench.hold()
+        await put(bench.store, USER, "bob", limited)
+        assert "bob" not in await bench.hold()
+        stored, _ = await bench.store.list(ACCESS_RULES)
+        assert [obj["spec"]["managedBy"] for obj in stored] == ["User/bob"]
+        await put(bench.store, USER, "alice", unlimited)
+        assert not await bench.hold()
+
+    play(scenario)
+
+
 def test_an_old_cluster_changes_no_default_broker_tenant_or_share(play):
     async def scenario(bench):
         await bench.topic("audit", retention="")
