@@ -284,9 +284,12 @@ class LogManager:
         cleaned = self.cleaned.get(key, 0)
         if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
             log.compaction.cover_untracked_cleaning(cleaned)
-        if log.end_offset < cleaned:
+            # The directory may also be a backup from before that cleaning.
+            self.cleaned[key] = log.start_offset
+        if log.end_offset < cleaned or (cleaned and log.recovery.lost_synced):
+            # Otherwise a tombstone could expire while an older value of its key remains.
             logger.warning(
-                "%s ends below its cleaner checkpoint, so the whole log counts as dirty", directory
+                "%s may be older than its cleaner checkpoint, so the whole log counts as dirty", directory
             )
             with self.checkpoint_lock:
                 self._set_cleaned(key, log.start_offset)

@@ -318,6 +318,7 @@ class TestCheckpoint:
         disk = SimDisk()
         logs, log = managed(disk)
         fill(log)
+        log.compaction.prepare_cleaning(36, 0, lambda: False)
         logs.note_cleaned(KEY, log, 36, log.sync_round)
         assert verified(disk.read_bytes("cleaner-offset-checkpoint")) == b"0\n1\nt 0 36\n"
         assert logs.close()

@@ -96,3 +96,19 @@ def test_a_diverged_log_is_either_in_place_or_lost_and_is_purged_with_its_topic(
         assert (KEY in logs.lost) == is_moved
         assert logs.purge(TOPIC_ID)
         assert not [name for name in disk.listdir("") if name.startswith("t-0")]
+
+
+@pytest.mark.parametrize("has_grown", [True, False])
+def test_a_directory_from_before_a_cleaning_is_cleaned_again(has_grown):
+    disk = disk_with_records()
+    backup = disk.backup("t-0")
+    logs = start(disk)
+    log = logs.logs[KEY]
+    if has_grown:
+        append(log, make_batch(1))
+    log.compaction.prepare_cleaning(3, 0, lambda: False)
+    logs.note_cleaned(KEY, log, 3, log.sync_round)
+    assert logs.close()
+    assert start(disk).cleaned[KEY] == 3
+    disk.restore(backup, "t-0")
+    assert start(disk).cleaned[KEY] == 0
