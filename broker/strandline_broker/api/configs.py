@@ -423,6 +423,8 @@ async def _alter_state(
         if section == GROUP_SECTION:
             author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
             new = _group_configs(broker, change, {name: old[name] for name in old if name not in author})
+            if (old_target := old.get(DEAD_LETTER_TOPIC)) and old_target != new.get(DEAD_LETTER_TOPIC):
+                _authorize_target(broker, connection, old_target)
             if any(step.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for step in change.steps):
                 _check_dead_letters(broker, connection, change, new)
                 host = normal_host(connection.peer[0])
@@ -449,6 +451,14 @@ def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, st
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
 
 
+def _authorize_target(broker: BrokerApi, connection: Connection, topic: str) -> None:
+    if broker.access.denial(connection, WRITE_TOPIC, topic) is not None:
+        raise KafkaError(
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+            f"Changing the group's dead letters requires the permission Write on the topic {topic}.",
+        )
+
+
 def _check_dead_letters(
     broker: BrokerApi, connection: Connection, change: ConfigChange, new: Mapping[str, str]
 ) -> None:
@@ -459,11 +469,7 @@ def _check_dead_letters(
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{max(assigned)} requires that all brokers are upgraded.")
     if not (name := new.get(DEAD_LETTER_TOPIC)):
         return
-    if broker.access.denial(connection, WRITE_TOPIC, name) is not None:
-        raise KafkaError(
-            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
-            f"Dead letters require the permission Write on the topic {name}.",
-        )
+    _authorize_target(broker, connection, name)
     topic, tenants = view.topic_by_name(name), tenancy.recorded_tenants(view.state)
     config = topic.config if topic is not None else {}
     if reason := dead_letters.unsuitability(tenants, change.resource_name, name, config):

@@ -5,7 +5,7 @@
 A leader that loads ARCHIVING writes the letter again, so each letter is written at least once. A failed write is retried
 until it succeeds or the group no longer has a target.
 
-The share partitions of a broker wait in one queue for their turn, each at most once. Payloads are read only during a turn,
+The share partitions of a broker wait for their turn (`turns.py`), each at most once. Payloads are read only during a turn,
 so an unavailable target holds no records in memory.
 """
 
@@ -24,6 +24,7 @@ from strandline_broker.problems import Kind
 from strandline_broker.share.letters import LetterBatch, LetterBuilder
 from strandline_cluster.acl import Operation
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import CLUSTER_STATE
 from strandline_cluster.tenancy import recorded_tenants
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ class DeadLetterWriter:
         self._group_id = leader.key.group_id
         self._source = leader.key.topic_id, leader.key.partition
         self._task: asyncio.Task[None] | None = None
+        self._turns = env.new_turns(self._group_id)
 
     def is_enabled(self) -> bool:
         """Return whether records that fail now need a letter."""
@@ -115,8 +117,11 @@ class DeadLetterWriter:
         backoff, progress_at = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S), env.loop.time()
         while self._leader.is_current and state.due_letters(1):
             try:
-                async with env.letter_turns:
-                    await self._take_turn(state)
+                if self._target() is None:
+                    await self._drop_waiting(state)
+                else:
+                    async with self._turns.take():
+                        await self._write_letters(state)
             except _BlockedError as error:
                 cause = str(error)
             except Exception as error:  # noqa: BLE001 - the records must keep waiting, whatever has failed
@@ -132,11 +137,21 @@ class DeadLetterWriter:
             self._leader.verify_state()
             await asyncio.sleep(backoff.next_s())
 
-    async def _take_turn(self, state: SharePartition) -> None:
+    async def _drop_waiting(self, state: SharePartition) -> None:
+        """Archive the waiting records without letters, if the store confirms that they need none. Raises _BlockedError.
+
+        This broker's view may be older than that of the leader which stored ARCHIVING.
+        """
+        offsets = list(state.due_letters(state.archiving_count))
+        if not await self._env.view.refresh(CLUSTER_STATE):
+            raise _BlockedError("the group's configs cannot be read from the cluster store")
+        if self._target() is None:
+            self._leader.finish_archiving(offsets, has_letters=False)
+
+    async def _write_letters(self, state: SharePartition) -> None:
         """Archive some of the records that wait for a letter. Raises _BlockedError."""
         target, delivery_counts = self._target(), state.due_letters(MAX_LETTERS_PER_TURN)
         if target is None:
-            self._leader.finish_archiving(list(delivery_counts), has_letters=False)
             return
         for batch in await self._build(target, delivery_counts):
             if self._target() != target:
@@ -192,12 +207,10 @@ class DeadLetterWriter:
         return await in_thread(partial(builder.with_payloads, delivery_counts, batches))
 
     def _report_problem(self, cause: str) -> None:
-        if (settings := self._settings()) is not None:
-            text = (
-                f"share group {quoted(self._group_id)} cannot write dead letters to {settings.topic}: {cause}"
-            )
-            self._env.problems.report(Kind.DEAD_LETTERS_BLOCKED, text, self._source, key=self._group_id)
-            self._env.log.log(logging.WARNING, "dead-letters", f"{self._leader.partition!r}: {text}")
+        destination = f" to {settings.topic}" if (settings := self._settings()) is not None else ""
+        text = f"share group {quoted(self._group_id)} cannot write dead letters{destination}: {cause}"
+        self._env.problems.report(Kind.DEAD_LETTERS_BLOCKED, text, self._source, key=self._group_id)
+        self._env.log.log(logging.WARNING, "dead-letters", f"{self._leader.partition!r}: {text}")
 
     def _clear_problem(self) -> None:
         self._env.problems.clear(Kind.DEAD_LETTERS_BLOCKED, self._source, key=self._group_id)

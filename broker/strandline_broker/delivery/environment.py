@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.delivery.turns import TurnQueue, Turns
 from strandline_broker.share.partition import DeliveryCounters
 
 if TYPE_CHECKING:
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
     from strandline_cluster.acl import Operation
     from strandline_cluster.view import ClusterView
 
-CONCURRENT_TURNS: Final = 4
-"""The number of share partitions that write dead letters at the same time."""
 _NO_CONFIGS: Final[Mapping[str, str]] = {}
 
 
@@ -44,8 +43,13 @@ class Environment:
     producer: BrokerProducer
     allows_on_topic: Callable[[str, str, Operation, str], bool]
     """Decides by a principal, its host, an operation and a topic's name."""
-    letter_turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(CONCURRENT_TURNS))
+    letter_turns: TurnQueue = field(default_factory=TurnQueue)
+    slow_letter_turns: TurnQueue = field(default_factory=TurnQueue)
     counters: DeliveryCounters = field(default_factory=DeliveryCounters)
+
+    def new_turns(self, group_id: str) -> Turns:
+        """Return the turns for a task that reads records for a group's dead letters."""
+        return Turns(group_id, self.letter_turns, self.slow_letter_turns)
 
     def group_configs(self, group_id: str) -> Mapping[str, str]:
         """Return the configs that a group sets."""

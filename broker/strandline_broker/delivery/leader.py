@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.delivery.dead_letters import DeadLetterWriter
+from strandline_broker.delivery.gaps import GapSearch
 from strandline_broker.delivery.loading import begin_state, undo_truncated
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.problems import Kind
@@ -86,6 +87,7 @@ class SharePartitionLeader:
         self._owner = owner
         self._reader = PartitionReader(partition, env.remote_reads, self, env.log)
         self._letters = DeadLetterWriter(self, self._reader, env)
+        self._gaps = GapSearch(self._reader, env.new_turns(key.group_id), self._resume_after_gap_search)
         self._state: SharePartition | None = None
         self._epochs: tuple[EpochStart, ...] = ()
         self._counted_ranges = self._session_count = 0
@@ -229,6 +231,9 @@ class SharePartitionLeader:
     ) -> tuple[list[AcquiredRecords], list[Part]]:
         """Acquire records from the result of `next_offset` on, and return them with their batches. Raises KafkaError."""
         assert self._state is not None, "it has a next offset"
+        may_be_gap = not self.is_new(offset) and offset < self.partition.log.gaps_below
+        if may_be_gap and self._letters.is_enabled() and not self._gaps.examine(self._state, offset):
+            return [], []
         try:
             acquired, parts = self._reader.acquire(
                 self._state, offset, demand, room_bytes, committed=committed
@@ -243,6 +248,10 @@ class SharePartitionLeader:
             return acquired, parts
         finally:
             self._proceed()
+
+    def _resume_after_gap_search(self) -> None:
+        self.data_arrived(0)
+        self._proceed()
 
     def _note_read_failure(self, error: KafkaError) -> None:
         """Report that the group waits, once the failure has repeated."""
@@ -485,6 +494,7 @@ class SharePartitionLeader:
             if pending is not None:
                 pending.cancel()
         self._letters.close()
+        self._gaps.close()
         self._count_ranges()
         self._clear_read_failures()
         self._owner.remove(self)

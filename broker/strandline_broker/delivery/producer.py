@@ -57,7 +57,8 @@ class BrokerProducer:
         self._pressure = pressure
         self._connect = connect
         self._clock = clock
-        self._links: dict[int, BrokerLink] = {}
+        self._idle_links: dict[int, list[BrokerLink]] = {}
+        """By broker id. Concurrent calls use separate links, so that a stalled partition delays no other."""
 
     async def produce(self, topic_id: UUID, index: int, batch: bytes) -> None:
         """Return when the batch is committed. Raises KafkaError, after which the outcome is unknown."""
@@ -102,11 +103,14 @@ class BrokerProducer:
             return ErrorCode.LEADER_NOT_AVAILABLE
         topic = {"topic_id": topic_id, "partition_data": [{"index": index, "records": batch}]}
         body = {"transactional_id": None, "acks": -1, "timeout": _COMMIT_TIMEOUT, "topic_data": [topic]}
-        link = self._links.setdefault(leader_id, BrokerLink(leader_id, self._connect))
-        response = await link.request(ApiKey.PRODUCE, _VERSION, body)
+        idle_links = self._idle_links.setdefault(leader_id, [])
+        link = idle_links.pop() if idle_links else BrokerLink(leader_id, self._connect)
+        response = await link.request(ApiKey.PRODUCE, _VERSION, body)  # a failure closes the link
+        idle_links.append(link)
         return int(response.responses[0].partition_responses[0].error_code)
 
     def close(self) -> None:
-        """Close the connections."""
-        for link in self._links.values():
-            link.close()
+        """Close the idle connections. Cancelling a call closes its connection."""
+        for links in self._idle_links.values():
+            for link in links:
+                link.close()

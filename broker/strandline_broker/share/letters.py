@@ -19,7 +19,7 @@ BATCH_BYTES: Final = 1 << 20
 """The preferred size of a batch of letters. Once payloads of this size are decoded, further batches wait."""
 _FRAMING_BYTES: Final = 40
 """An upper limit for the lengths, deltas and attributes in an encoded letter."""
-_RECORDS_PER_PAUSE: Final = 64
+RECORDS_PER_PAUSE: Final = 64
 
 
 class SourceBatches(NamedTuple):
@@ -75,7 +75,7 @@ class LetterBuilder:
         """Yield the offsets and letters for one source batch."""
         try:
             for number, record in enumerate(iter_records(batch)):
-                if number % _RECORDS_PER_PAUSE == 0:
+                if number % RECORDS_PER_PAUSE == 0:
                     self.pause()
                 if (count := delivery_counts.get(record.offset)) is None:
                     continue

@@ -379,6 +379,16 @@ class SharePartition:
 
     # -- dead letters --------------------------------------------------------------------------------------------------
 
+    def last_attempts_from(self, offset: int) -> list[int]:
+        """Return the available offsets that have one delivery left, or none unless `offset` is the first of them."""
+        offsets: list[int] = []
+        for entry in self._overlapping(offset, self.end_offset):
+            if entry.state is _AVAILABLE and entry.delivery_count + 1 >= self._delivery_limit:
+                offsets += range(max(offset, entry.first), entry.end)
+            elif not offsets:
+                break
+        return offsets
+
     def due_letters(self, max_count: int) -> dict[int, int]:
         """Return the delivery counts of the lowest offsets whose state ARCHIVING is committed, in ascending order."""
         delivery_counts: dict[int, int] = {}

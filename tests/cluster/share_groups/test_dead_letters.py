@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 from tests.harness import tiered_trio
@@ -12,10 +13,23 @@ from tests.harness.compacted_trio import table
 from tests.harness.dead_letters import letters_in
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.group_requests import coordinates
+from tests.harness.group_requests import coordinates, coordinator
 from tests.harness.in_process import eventually, leads, run, until
+from tests.harness.mirrors import SPEC, pair
+from tests.harness.older_store import site_with_topic
+from tests.harness.points import cluster as points
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
-from tests.harness.share_client import ACCEPT, GAP, REJECT, RELEASE, Ack, ShareMember, acquired, alter_offsets
+from tests.harness.share_client import (
+    ACCEPT,
+    GAP,
+    REJECT,
+    RELEASE,
+    Ack,
+    ShareMember,
+    acquired,
+    alter_offsets,
+    start_offsets,
+)
 from tests.harness.share_queue import Queue, queue
 from tests.harness.tenants import account, acls, tenant_site
 from tests.harness.trio import TOPIC, patch_spec, trio
@@ -31,7 +45,9 @@ from strandline_broker.share.state import DeliveryState
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch, iter_records
 from strandline_broker.wire.compression import Compression
+from strandline_cli.mirror.spec import Selector
 from strandline_cluster import model
+from strandline_cluster.store import Event, EventType, Unavailable
 from strandline_operator.controller.flush import request_flush
 
 NONE = ErrorCode.NONE
@@ -204,6 +220,98 @@ def test_the_next_leader_writes_the_letters_that_are_due(tmp_path):
     run(scenario())
 
 
+def test_a_leader_whose_view_lacks_the_setting_drops_no_waiting_record(tmp_path, monkeypatch):
+    async def unavailable(*_):
+        raise Unavailable("no response")
+
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q, None)
+            await q.produce(1)
+            await reject_all(worker)
+            with monkeypatch.context() as outage:
+                outage.setattr(q.made.store, "list", unavailable)
+                stale = await q.made.store.get(model.CLUSTER_STATE, q.broker.view.state.name)
+                stale["spec"]["groupConfigs"], stale["metadata"]["resourceVersion"] = {}, "1"
+                q.broker.view.apply(model.CLUSTER_STATE, Event(EventType.MODIFIED, stale))
+                await until(lambda: "cluster store" in "".join(problems(q.broker)))
+            await q.made.create_topic(TARGET, config=CONSENT)
+            await until(lambda: not problems(q.broker))
+            assert payloads(await letters(q.broker)) == [(0, b"x")]
+
+    run(scenario())
+
+
+def test_a_store_from_before_the_setting_drops_no_waiting_record(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as place:
+            q = await at_leader(place.three)
+            backup = await place.snapshot()
+            await reject_all(await configured_worker(q, None))
+            place.server.restore(backup, bump=True)
+            await place.recovered()
+            await q.made.create_topic(TARGET, config=CONSENT)
+            assert not await (await Queue(q.made, await place.three.in_sync(3)).worker()).drain()
+            assert payloads(await letters(*place.three.brokers.values())) == [(0, b"old")]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("group_count", "partitions", "wait_s"), [(1, 8, 0), (8, 1, 25)])
+def test_a_hanging_target_does_not_delay_other_groups(tmp_path, monkeypatch, group_count, partitions, wait_s):
+    async def reject(q, group, target):
+        worker = await q.worker(group)
+        worker.member.group = group
+        assert await alter(worker.client, {DEAD_LETTER_TOPIC: target}, group) is NONE
+        for key in q.keys:
+            await q.store.initialize(key._replace(group_id=group), 1, 0)
+        assert acquired(await worker.fetch(max_wait=1000))
+        await worker.member.acknowledge(worker.client, {name: [Ack(0, 0, REJECT)] for name in q.partitions})
+
+    async def scenario():
+        async with queue(tmp_path, partitions=partitions) as q:
+            await patch_spec(q.made.store, model.TOPIC, TOPIC, "config", points.KEEP)
+            for name in (TARGET, "dlq.hanging"):
+                await q.made.create_topic(name, config=CONSENT)
+                await leads(q.broker, name)
+            producer = q.broker.share_delivery.env.producer
+            append = producer._append
+
+            async def append_or_hang(partition, data):
+                return await (append(partition, data) if partition.topic == TARGET else asyncio.Future())
+
+            monkeypatch.setattr(producer, "_append", append_or_hang)
+            for index in range(partitions):
+                await q.produce(1, index=index)
+            for number in range(group_count):
+                await reject(q, f"blocked-{number}", "dlq.hanging")
+            await asyncio.sleep(wait_s)
+            await reject(q, "healthy", TARGET)
+            await asyncio.sleep(1)
+            assert len(letters_in(q.broker.partition(TARGET, 0))) == partitions
+
+    run(scenario())
+
+
+def test_a_stalled_partition_does_not_delay_other_writes_to_its_leader(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3)
+            await three.made.create_topic(TARGET, 3)
+            leader = await three.in_sync(3)
+            await asyncio.sleep(1)
+            index = next(index for index in range(3) if leader.replicas.find(TARGET, index))
+            sender, follower = (broker for broker in three.brokers.values() if broker is not leader)
+            await three.crash(follower.config.broker_id, seen=False)
+            producer, topics = sender.open_share_delivery().env.producer, sender.view.topics
+            stalled = asyncio.create_task(producer.produce(topics[TOPIC].topic_id, 0, batch(b"x")))
+            await asyncio.sleep(0.1)
+            await producer.produce(topics[TARGET].topic_id, index, batch(b"x"))
+            assert stalled.cancel()
+
+    run(scenario())
+
+
 @pytest.mark.parametrize("compression", ["producer", "gzip"])
 def test_deleted_and_large_records_get_only_headers_and_a_batch_is_decoded_once(
     tmp_path, monkeypatch, compression
@@ -246,6 +354,24 @@ def test_compaction_removes_the_payload_and_earlier_gaps_get_no_letter(tmp_path)
             await t.clean()
             await q.made.create_topic(TARGET, config=CONSENT)
             assert payloads(await letters(*t.three.brokers.values()))[:2] == [(1, None), (2, b"kept")]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("copies", ["true", "false"])
+def test_a_gap_inside_a_batch_gets_no_letter_although_no_worker_reports_it(tmp_path, copies):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), group_share_delivery_count_limit="2") as t:
+            await t.put_batch(b"a", b"b", b"a", b"c", b"a")
+            await t.clean()
+            q = await at_leader(t.three)
+            worker = await configured_worker(q, settings=SETTINGS | {DEAD_LETTER_COPY: copies})
+            while acquired(await worker.fetch(max_wait=2000)):
+                await worker.client.close()
+                worker = await q.worker()
+            written = await letters(*t.three.brokers.values())
+            assert [letter.offset for letter in written if letter.offset < 5] == [1, 3, 4]
+            assert await q.start_offset() == t.leader.high_watermark
 
     run(scenario())
 
@@ -333,6 +459,74 @@ def test_the_settings_are_rejected_until_all_brokers_are_upgraded(tmp_path, monk
     run(scenario())
 
 
+def test_kafka_admin_none_forbids_changes_and_keeps_the_letters(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q)
+            await patch_spec(q.made.store, model.CLUSTER, "test", "kafkaAdmin", "None")
+            await asyncio.sleep(1)
+            for name in ("dlq.other", None):
+                assert await alter(worker.client, {DEAD_LETTER_TOPIC: name}) is ErrorCode.POLICY_VIOLATION
+            await q.produce(1)
+            await reject_all(worker)
+            assert payloads(await letters(q.broker)) == [(0, b"x")]
+
+    run(scenario())
+
+
+def test_a_mirror_copies_letters_and_the_consent_but_no_group_settings(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(TARGET, 1, CONSENT)
+            await both.source.produce(TARGET, b"letter")
+            assert await alter(await both.source.made.connect(both.source.broker), SETTINGS, "shop.g") is NONE
+            selectors = (Selector(TARGET),)
+            await both.start(replace(SPEC, topics=selectors, promote=selectors))
+            await both.until(lambda status: status.promoted)
+            assert await both.target.offset(TARGET) == 1
+            assert CONSENT.items() <= (await both.target.settings(TARGET)).items()
+            assert not both.target.broker.view.state.group_configs
+
+    run(scenario())
+
+
+def test_a_point_has_the_letter_of_each_archived_record_and_newest_may_not(tmp_path):
+    async def restore(cluster, bucket, recovery_target):
+        """Return the group's start offset and the letters' values."""
+        offsets = {}
+
+        async def read_start_offsets(broker, client):
+            await until(broker.share_coordinator.active_slots)
+            offsets.update(await start_offsets(client, "g"))
+
+        restored = await cluster.restore(bucket, recovery_target, inspect=read_start_offsets)
+        return offsets[TOPIC, 0], restored.values(TARGET)
+
+    async def scenario():
+        async with points.source(tmp_path) as cluster:
+            await cluster.create(TOPIC)
+            await cluster.create(TARGET, config=CONSENT)
+            await cluster.write(TOPIC, b"0", b"1")
+            client = await cluster.three.made.connect(await coordinator(cluster.three, "g"))
+            assert await alter(client, SETTINGS | {"share.auto.offset.reset": "earliest"}) is NONE
+            worker = await Queue(cluster.three.made, cluster.three.leader()).worker()
+            await worker.member.join(client)
+            await eventually(lambda: worker.fetch(max_wait=500), acquired)
+            assert await worker.acknowledge(Ack(0, 0, REJECT)) is NONE
+            await asyncio.sleep(1)
+            await cluster.take_point()
+            cluster.faulty.plan = points.Failing(TARGET)
+            assert await worker.acknowledge(Ack(1, 1, REJECT)) is NONE
+            await asyncio.sleep(1)
+            for broker in cluster.three.brokers.values():
+                await broker.keeper.snapshots.write_all()
+            buckets = cluster.lose(), cluster.lose()
+            assert await restore(cluster, buckets[0], "Point") == (1, [b"0"])
+            assert await restore(cluster, buckets[1], "Newest") == (2, [b"0"])
+
+    run(scenario())
+
+
 def test_brokers_that_skip_the_tagged_field_read_archiving_as_available():
     # One batch: first offset, last offset, state 0, delivery count, and the empty tagged field 10000.
     stored = bytes.fromhex("02 0000000000000005 0000000000000006 00 0002 01904e00")
@@ -404,6 +598,17 @@ def test_letters_have_the_permissions_of_the_user_who_configured_them(tmp_path):
             assert await alter(worker, {DEAD_LETTER_TOPIC: target}, group) is NONE
             for name, value in settings.items():
                 assert await alter(admin, {name: value}, group) is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            await grant(("topic", "shop.dlq.other", "Write"))
+            for name in (None, "", "shop.dlq.other"):
+                assert (
+                    await alter(admin, {DEAD_LETTER_TOPIC: name}, group)
+                    is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                )
+            resource = {"resource_type": GROUP_RESOURCE, "resource_name": group, "configs": []}
+            replaced = await admin.ask(
+                ApiKey.ALTER_CONFIGS, 2, {"resources": [resource], "validate_only": False}
+            )
+            assert replaced.responses[0].error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
             await grant(("topic", target, "Write"))
             assert await alter(admin, {DEAD_LETTER_COPY: "true"}, group) is NONE
             assert await alter(worker, {"share.delivery.count.limit": "3"}, group) is NONE
