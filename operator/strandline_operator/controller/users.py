@@ -222,7 +222,9 @@ class UserController:
         if allowed is not None:
             self._trusted = allowed
         is_complete = allowed is not None
-        if cluster is not None and not cluster.spec.get("tenants"):
+        # During a recovery, the recorded tenants apply even if the restored Cluster has none.
+        is_recovering = self._recovery is not None and self._recovery.phase is not RecoveryPhase.DONE
+        if cluster is not None and not cluster.spec.get("tenants") and not is_recovering:
             confinements = {}
         elif confinements is None:
             confinements, is_complete = {}, False

@@ -333,3 +333,17 @@ def test_a_rejection_does_not_make_a_tenants_lost_partitions_look_new(play):
         assert bench.slice("apps.orders") is None
 
     play(scenario)
+
+
+def test_a_tenant_that_the_old_cluster_lacks_can_revoke_access_during_the_hold(play):
+    async def scenario(bench):
+        await put(bench.apps, USER, "apps.web", TENANT | {"serviceAccountName": "web", "access": "Tenant"})
+        async with bench.restore():
+            await put(bench.store, CLUSTER, "demo", SPEC | {"tenants": []})
+        assert "tenant apps" in await bench.hold()
+        assert await bench.allowed()
+        await delete(bench.apps, USER, "apps.web")
+        assert await bench.hold()
+        assert not await bench.allowed()
+
+    play(scenario)
