@@ -66,6 +66,8 @@ POLL_INTERVAL_S: Final = 30.0
 STEP_TIMEOUT_S: Final = 2.0
 """How long a check waits for the store or the volume, and how long a starting broker waits for the bucket."""
 _STOP_TIMEOUT_S: Final = 1.0
+_RECENT_STAMPS: Final = 100
+"""How many stamps below the view's a check lists. Old stamps accumulate while the bucket denies deletions."""
 _MAX_ATTEMPTS: Final = 5
 _MAX_ERROR_LENGTH: Final = 200
 _NEVER: Final = float("-inf")
@@ -299,12 +301,18 @@ class BucketStamps(Ownership):
     # -- the two copies of the stamp --
 
     async def _list_newest(self) -> BucketStamp:
-        listed = [
-            parse_stamp_key(info.key)
-            async for info in self._bucket.list(stamps_prefix(self._tiering.cluster_id))
-        ]
-        *self._obsolete, newest = sorted(BucketStamp(*name) for name in listed if name) or [BucketStamp()]
+        state = self._view.state
+        first = state.bucket_stamp.number - _RECENT_STAMPS if state is not None else 0
+        recent = (
+            await self._list_stamps(after=stamp_key(self._tiering.cluster_id, first, "")) if first > 0 else []
+        )
+        *self._obsolete, newest = recent or await self._list_stamps() or [BucketStamp()]
         return newest
+
+    async def _list_stamps(self, after: str = "") -> list[BucketStamp]:
+        objects = self._bucket.list(stamps_prefix(self._tiering.cluster_id), after=after)
+        names = [parse_stamp_key(info.key) async for info in objects]
+        return sorted(BucketStamp(*name) for name in names if name)
 
     async def _read_state(self) -> ClusterState:
         async with asyncio.timeout(STEP_TIMEOUT_S):
@@ -416,6 +424,10 @@ class BucketStamps(Ownership):
         async with self._checking:  # the check that listed them may still shut the gate
             obsolete = self._obsolete if self._failure is None else []
         await delete_all(self._bucket, [stamp_key(self._tiering.cluster_id, *stamp) for stamp in obsolete])
+        if len(obsolete) >= _RECENT_STAMPS // 2:
+            # Deletions have failed for a long time, so there may be stamps that no check lists.
+            older = [stamp for stamp in await self._list_stamps() if stamp < obsolete[0]]
+            await delete_all(self._bucket, [stamp_key(self._tiering.cluster_id, *stamp) for stamp in older])
         obsolete.clear()
 
     async def _take_over(self, conflict: BucketConflict, incident: str) -> None:

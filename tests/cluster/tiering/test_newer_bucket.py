@@ -17,11 +17,12 @@ from tests.harness.trio import TOPIC, patch_spec
 from tests.harness.txn.producer import Producer, few_partitions
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.tiering import archiver
+from strandline_broker.tiering import archiver, stamps
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.model import CLUSTER_STATE
 from strandline_tiered.keys import TopicKeys
 from strandline_tiered.newest_objects import load_newest_record, load_newest_topic_manifest, sweep_if_needed
+from strandline_tiered.object_store import Rejected
 from strandline_tiered.protocol import Context
 from strandline_tiered.verify import Verifier
 
@@ -447,5 +448,38 @@ def test_a_failed_takeover_is_reported_and_continues_after_a_crash(tmp_path, mon
         findings = []
         await Verifier(memory, findings.append, log_check=BatchCheck).run()
         assert [finding for finding in findings if finding.is_damage] == []
+
+    run(scenario())
+
+
+class UndeletableStamps(MemoryStore):
+    is_denied, longest_listing = True, 0
+
+    async def list(self, prefix, *, after=""):
+        listed = [info async for info in super().list(prefix, after=after)]
+        if prefix.endswith("/stamps/"):
+            self.longest_listing = max(self.longest_listing, len(listed))
+        for info in listed:
+            yield info
+
+    async def delete(self, keys):
+        if self.is_denied and "/stamps/" in keys[0]:
+            raise Rejected("AccessDenied")
+        await super().delete(keys)
+
+
+def test_stamps_that_cannot_be_deleted_do_not_slow_the_checks(tmp_path, monkeypatch):
+    monkeypatch.setattr(stamps, "_RECENT_STAMPS", 2)
+
+    async def scenario():
+        bucket = UndeletableStamps()
+        async with site(tmp_path, bucket) as original:
+            await original.create()
+            for _ in range(4):
+                await original.restart(0)
+                await asyncio.sleep(1)
+            assert bucket.longest_listing <= 4 < sum("/stamps/" in key for key in bucket.objects)
+            bucket.is_denied = False
+            await until(lambda: sum("/stamps/" in key for key in bucket.objects) == 1)
 
     run(scenario())
