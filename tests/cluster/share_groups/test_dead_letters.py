@@ -459,6 +459,26 @@ def test_the_settings_are_rejected_until_all_brokers_are_upgraded(tmp_path, monk
     run(scenario())
 
 
+def test_after_a_partial_downgrade_new_brokers_write_letters_and_clear_the_settings(tmp_path, monkeypatch):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), {}) as t:
+            await t.put(b"k", b"job")
+            q = await at_leader(t.three)
+            worker = await configured_worker(q, None)
+            await reject_all(worker)
+            follower_id = (t.leader_id + 1) % 3
+            await t.three.stop(follower_id)
+            monkeypatch.setattr(registration, "FORMAT_VERSION", 6)
+            await t.three.start(follower_id)
+            await until(lambda: q.broker.view.format_version == 6)
+            await q.made.create_topic(TARGET, config=CONSENT)
+            assert payloads(await letters(*t.three.brokers.values())) == [(0, b"job")]
+            assert await alter(worker.client, dict.fromkeys(SETTINGS)) is NONE
+            assert not q.broker.view.state.group_configs
+
+    run(scenario())
+
+
 def test_kafka_admin_none_forbids_changes_and_keeps_the_letters(tmp_path):
     async def scenario():
         async with queue(tmp_path) as q:
