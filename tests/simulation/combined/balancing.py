@@ -35,7 +35,6 @@ class Balancing(Feature):
         super().__init__(world)
         self._load = ModelledLoad(slowdown=3)
         self._overloaded: int | None = None
-        self._unfinished: set[str] = set()
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -81,16 +80,16 @@ class Balancing(Feature):
         await self.world.cluster.set_spec("rebalance", "Continuous")
 
     def store_changed(self, kind: str, old: Object | None, new: Object | None) -> None:
-        """Count the moves that have begun, and track the Rebalances that have not ended."""
+        """Count the moves that have begun."""
         if kind != REBALANCE or new is None or not (rebalance := Rebalance.from_object(new)).is_for_overload:
             return
         self.journal.count(
             "moves for load", rebalance.begun - (Rebalance.from_object(old).begun if old else 0)
         )
-        (self._unfinished.discard if rebalance.ended else self._unfinished.add)(rebalance.name)
 
     def pending(self) -> list[Finding]:
         """Every Rebalance must end, unless a restore of the store has removed it."""
         objects, _ = self.world.cluster.server.list_objects(REBALANCE)
-        unfinished = self._unfinished.intersection(obj["metadata"]["name"] for obj in objects)
+        rebalances = map(Rebalance.from_object, objects)
+        unfinished = [entry.name for entry in rebalances if entry.is_for_overload and not entry.ended]
         return [("stuck", f"Rebalance {name} has not ended") for name in sorted(unfinished)]
