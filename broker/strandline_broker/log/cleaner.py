@@ -69,6 +69,7 @@ from strandline_broker.log.cleaner_worker import (
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.segment import Segment
 from strandline_broker.log.swap import SegmentSwap, Work, drive, remove_files
 from strandline_broker.problems import Kind, PartitionId
@@ -394,7 +395,8 @@ class LogCleaner:
             self.metrics.aborted += 1
             return
         self.metrics.failed += 1
-        if isinstance(error, OSError):
+        # Damage that arose after the verification is found by the next one, and then repaired.
+        if isinstance(error, OSError) or (isinstance(error, CorruptBatch) and self._verify is not None):
             logger.warning("%s: cleaning failed, retrying in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
             if log in self._retry_at_s:
                 self._report_stopped(key, log, error)
