@@ -33,6 +33,7 @@ def start(cluster: KindCluster, ports: HostPorts) -> None:
     announce(f"Applying the Cluster {CLUSTER} and the Topic {TOPIC}")
     workloads.apply(cluster, *adapt_example(example, ports))
     workloads.wait(cluster, lambda: _pending_brokers(cluster, image))
+    workloads.wait(cluster, lambda: _pending_route(ports))
     offset = _write_and_read(ports)
     announce(f"Waiting for the segment in the bucket; segment.ms seals it after {_SEGMENT_MS // 1000} s")
     workloads.wait(cluster, lambda: _pending_upload(cluster, offset))
@@ -97,6 +98,15 @@ def _pending_brokers(cluster: KindCluster, image: str) -> str:
     return ", ".join(
         f"{obj['kind']} {obj['metadata']['name']} is not ready" for obj in found if not is_ready(obj)
     )
+
+
+def _pending_route(ports: HostPorts) -> str:
+    """Return why the host cannot reach the brokers yet. kube-proxy adds a pod to its node port after the pod is ready."""
+    try:
+        run(_PROGRAM, "topics", "describe", TOPIC, "--server", f"localhost:{ports.kafka}")
+    except SetupError as error:
+        return str(error).splitlines()[-1]
+    return ""
 
 
 def _write_and_read(ports: HostPorts) -> int:
