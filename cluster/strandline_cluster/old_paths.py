@@ -22,6 +22,7 @@ _CONTRACT_MODULES: Final = (
     "cluster_settings",
     "flush",
     "formats",
+    "group_config",
     "internal_topics",
     "joined_json",
     "json_patch",

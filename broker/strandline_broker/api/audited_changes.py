@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from strandline_broker.api.groups import id_of, name_of
 from strandline_broker.audit import Actor, Change
-from strandline_broker.cluster.group_config import GROUP_CONFIGS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
 from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.group_config import GROUP_CONFIGS
 from strandline_cluster.topic_config import TABLE
 
 if TYPE_CHECKING:

@@ -48,13 +48,13 @@ from strandline_broker.api.changes import (
 )
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import check_min_isr
-from strandline_broker.cluster import dead_letters, group_config
-from strandline_broker.cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
+from strandline_broker.cluster import dead_letters
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_cluster import broker_config, tenancy, topic_config
+from strandline_cluster import broker_config, group_config, tenancy, topic_config
 from strandline_cluster.acl import normal_host
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
 from strandline_cluster.formats import FORMAT_6, FORMAT_7
+from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.mirroring import (
     MIRROR_PROMOTED,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from strandline_broker.cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
+from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from strandline_cluster.mirroring import is_following
 from strandline_cluster.tenancy import Tenants, tenant_of_topic
 from strandline_cluster.topic_config import is_compacted

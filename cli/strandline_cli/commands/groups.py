@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_broker.cluster.group_config import DEAD_LETTER_TOPIC
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
 from strandline_cli.client.admin.groups import SHARE, Group, no_group, total_lag
@@ -36,6 +35,7 @@ from strandline_cli.output import (
     printable,
     warn,
 )
+from strandline_cluster.group_config import DEAD_LETTER_TOPIC
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

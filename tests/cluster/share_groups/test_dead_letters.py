@@ -35,7 +35,6 @@ from tests.harness.tenants import account, acls, tenant_site
 from tests.harness.trio import TOPIC, patch_spec, trio
 
 from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
-from strandline_broker.cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
 from strandline_broker.server import registration
@@ -47,6 +46,7 @@ from strandline_broker.wire.batch import Record, build_batch, iter_records
 from strandline_broker.wire.compression import Compression
 from strandline_cli.mirror.spec import Selector
 from strandline_cluster import model
+from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from strandline_cluster.store import Event, EventType, Unavailable
 from strandline_operator.controller.flush import request_flush
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strandline_broker.cluster import group_config
-from strandline_cluster import broker_config
+from strandline_cluster import broker_config, group_config
 from strandline_cluster.model import ALL_BROKERS, ClusterState
 from strandline_cluster.topic_config import InvalidTopicConfig
 

@@ -33,11 +33,11 @@ from strandline_broker.api.configs import (
 )
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.metadata import is_enabled
-from strandline_broker.cluster.group_config import DROPPED_PREFIX
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
+from strandline_cluster.group_config import DROPPED_PREFIX
 from strandline_cluster.model import ALL_BROKERS
 from strandline_cluster.topic_config import ConfigType
 

@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 import click
 
-from strandline_broker.cluster.group_config import DROPPED_PREFIX
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check, error_of
 from strandline_cli.client.positions import Partition
+from strandline_cluster.group_config import DROPPED_PREFIX
 
 _GROUP_RESOURCE = 32
 _DROPPED_TIMEOUT_S = 5.0
