@@ -314,6 +314,8 @@ class ClusterCache:
     @property
     def format_version(self) -> int:
         """The highest format version that every broker supports, including brokers that are down."""
+        if not self._leases and self.provenance.had_format_7:
+            return FORMAT_7  # the store has lost the Leases, which downgrades no broker
         return lowest_format_version(self._leases.values())
 
     @property

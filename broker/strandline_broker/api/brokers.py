@@ -15,6 +15,7 @@ from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
+from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_5
 from strandline_cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
 from strandline_cluster.view import ClusterCache
@@ -50,6 +51,8 @@ def transaction_version(view: ClusterCache) -> int:
 
     Stopped brokers are ignored, because they may restart with any version.
     """
+    if not view.leases and view.detects_rollbacks:
+        return EPOCH_PER_TRANSACTION  # the store has lost the Leases
     return min((lease.transaction_version for lease in view.leases.values() if lease.held), default=0)
 
 
