@@ -225,6 +225,8 @@ class Worker:
     def _expect(self, error: int, allowed: tuple[ErrorCode, ...], what: str) -> None:
         if error in _DENIED and self._world.principals:
             self.client.journal.count("share requests denied")
+        elif error == ErrorCode.CORRUPT_MESSAGE and self.client.journal.counts["segments misread"]:
+            self.client.journal.count("share fetches of damaged batches")  # the batch awaits its repair
         elif error and error not in allowed:
             text = f"{self.client.name}: {ErrorCode(error).name} for {what}"
             self.client.journal.violation("share request rejected", text)
