@@ -192,10 +192,11 @@ class SegmentUploader:
         """Upload records of the segment with this index. With `is_partial`, the object omits all other batches."""
         log, leader_epoch = partition.log, partition.leader_epoch
         segment, start, end = log.segments[number], records.start, records.stop
+        # The index is valid only until the first await, because retention may remove earlier segments.
+        is_clipped = end < log.segments[number + 1].base_offset
         if segment.damage:
             await self._verify(log, segment)
         start_position = await self._position_of(log, segment, start)
-        is_clipped = end < log.segments[number + 1].base_offset
         end_position = await self._position_of(log, segment, end) if is_clipped else segment.size
         # Damage that passes the verification lies below the log start, and must stay out of the object.
         skipped_bytes = start_position if is_partial or segment.damage else 0
