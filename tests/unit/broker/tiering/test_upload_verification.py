@@ -13,6 +13,7 @@ from tests.harness.replica.tiered_support import KEYS, NOW_MS, archived, in_buck
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.producers import decode
+from strandline_broker.log.retention import apply_retention
 from strandline_broker.replica.remote import RemoteUnavailable
 from strandline_broker.tiering import uploader as uploader_module
 from strandline_broker.tiering.batch_check import BatchCheck
@@ -45,6 +46,32 @@ def test_a_damaged_segment_is_reported_and_not_uploaded(position):
             await uploader(store).upload(partition, KEYS, Upload(0, sealed(partition)[0]))
         assert segment.damage
         assert store.objects == {}
+
+    virtual_run.run(test())
+
+
+def test_earlier_segments_may_be_deleted_while_a_damaged_segment_is_verified(monkeypatch):
+    async def test():
+        partition, store = led(), MemoryStore()
+        log, wanted, verify = partition.log, sealed(partition)[-1], uploader_module.verify_segment
+        segment = log.segments[-2]
+        flip_in_file(segment, segment.path, 100)
+        with pytest.raises(KafkaError):
+            await uploader(store).upload(partition, KEYS, Upload(wanted.base_offset, wanted))
+        start = segment.damage[-1].end_offset
+
+        async def delete_and_verify(*args):
+            log.advance_start(start)
+            await log.changes.wait()
+            apply_retention(log, NOW_MS, log.end_offset)
+            await log.changes.wait()
+            assert log.segments[0] is segment
+            return await verify(*args)
+
+        monkeypatch.setattr(uploader_module, "verify_segment", delete_and_verify)
+        entry = await uploader(store).upload(partition, KEYS, Upload(start, wanted))
+        assert entry.end_offset == log.active.base_offset
+        await check_deeply(store, KEYS, entry, BatchCheck)
 
     virtual_run.run(test())
 
