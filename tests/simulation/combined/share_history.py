@@ -152,7 +152,9 @@ class ShareHistory:
     def check_locks(self) -> Iterator[Finding]:
         """A leader must not acquire a record that is locked."""
         for first, second in self._pairs(lambda one: (one.log, one.offset, one.leader_epoch)):
-            if second.acquired_at < first.locked_until:
+            # Deleting a topic releases its locks, and an undelete continues in the same epoch.
+            may_be_undeleted = "#" in first.log[0] and first.share_partition is not second.share_partition
+            if second.acquired_at < first.locked_until and not may_be_undeleted:
                 yield "two locks", f"{second} during {first}"
 
     def check_counts(self) -> Iterator[Finding]:
