@@ -13,13 +13,18 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import Page, expect
 from tests.browser.contents import HTML, HUGE_BYTES, ODD, ORDERS, START_MS
 from tests.browser.views import keys, records, rows, visit
-from tests.harness.commands import strandline
+from tests.harness.commands import PROGRAM, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.share_workers import holding_first_record
 from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.browser
 BROWSER_ZONE = timezone(timedelta(hours=9))
+
+
+def run_groups(*words):
+    """Run `strandline groups` as a process, because it needs an event loop and Playwright runs one in this thread."""
+    return subprocess.check_output([PROGRAM, "groups", *words], text=True)
 
 
 def search_by_time(page: Page, seconds: int) -> None:
@@ -52,7 +57,7 @@ def test_a_record_is_found_by_key_by_text_and_by_time(console: Page, cluster: De
     console.get_by_role("searchbox", name="Contains").clear()
     search_by_time(console, 123)
     expect(keys(console)).to_have_text([f"order-{123 + n}" for n in range(50)])
-    groups = strandline("groups", "-o", "name", "--server", cluster.bootstrap)
+    groups = run_groups("-o", "name", "--server", cluster.bootstrap)
     assert "strandline" not in groups, "the console joins no group and commits no offsets"
 
 
@@ -165,10 +170,8 @@ def test_a_share_group_shows_its_members_start_offset_and_lag(console: Page, clu
     server = ("--server", cluster.bootstrap)
     strandline("produce", "jobs", "--key-separator", ":", *server, stdin="a:0\nb:1\nc:2\nd:3\n")
     try:
-        strandline("groups", "reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1", *server)
-        strandline(
-            "groups", "alter", "queue", "--config", "errors.deadletterqueue.topic.name=dlq.failed", *server
-        )
+        run_groups("reset", "queue", "--type", "share", "--topic", "jobs", "--to", "1", *server)
+        run_groups("alter", "queue", "--config", "errors.deadletterqueue.topic.name=dlq.failed", *server)
         with holding_first_record(cluster.bootstrap, "queue", "jobs", 3):
             visit(console, "topics/jobs/consumers")
             expect(rows(console, "Consumers")).to_have_text(["queueStableshare11"])

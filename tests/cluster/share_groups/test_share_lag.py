@@ -108,7 +108,7 @@ def test_records_in_flight_are_reported_and_dropped_ones_also_after_the_members_
             await worker.fetch(max_wait=1000)
             await worker.member.close_session(worker.client)
             await until(lambda: not len(loaded))
-            assert loaded.deliveries(worker.member.group, name) == (0, 3)
+            assert loaded.deliveries(worker.member.group, name) == (0, 1), "a last attempt has one record"
             assert loaded.deliveries("another group", name) == (0, 0)
 
     run(scenario())
@@ -131,17 +131,19 @@ def test_acknowledgements_expired_locks_and_dropped_records_are_counted(tmp_path
             await worker.fetch(max_wait=1000)
             await worker.acknowledge(Ack(0, 3, ACCEPT), Ack(4, 4, REJECT), Ack(5, 9, RELEASE))
             await worker.fetch(max_wait=1000)
-            await worker.acknowledge(Ack(5, 6, RELEASE))
+            await worker.acknowledge(Ack(5, 5, RELEASE))  # a last attempt has one record
+            await worker.fetch(max_wait=1000)
             await asyncio.sleep(31)
             assert scrape(one.broker) == {
                 "sessions": 1,
                 "partitions": 1,
                 "acknowledged_records_total accept": 4,
-                "acknowledged_records_total release": 7,
+                "acknowledged_records_total release": 6,
                 "acknowledged_records_total reject": 1,
                 "acknowledged_records_total renew": 0,
-                "lock_expiries_total": 3,
-                "delivery_limit_records_total": 5,
+                "lock_expiries_total": 1,
+                "delivery_limit_records_total": 2,
+                "dead_letters_total": 0,
             }
 
     run(scenario())

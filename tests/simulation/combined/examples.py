@@ -13,6 +13,7 @@ from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import KEPT, KEPT_TOPIC, BucketDamage
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.dead_letters import DeadLetters
 from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
@@ -27,7 +28,7 @@ from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.rollback_mutants import restore_store
-from tests.simulation.combined.share_mutants import start_workers
+from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.shares import GROUP, Shares
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
@@ -116,4 +117,5 @@ EXAMPLES = {
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "load": Example((Balancing,), _LOAD),
+    "letters": Example((DeadLetters,), SHARE_MUTANTS["archived-without-letter"].schedule),
 }
