@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import random
+import re
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from strandline_cli.client import settings as client_settings
 from strandline_cli.client.connection import Target, check_name, cluster_options, names_of
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.output import plural, print_table, printable, warn
+from strandline_cli.progress_line import ProgressLine
 
 if TYPE_CHECKING:
+    from strandline_cli.client.protocol.endpoint import Endpoint
     from strandline_cli.mirror.status import MirrorStatus
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
@@ -41,14 +46,32 @@ _PROGRESS_INTERVAL_S: Final = 5.0
 @click.option(
     "--allow-incomplete", is_flag=True, help="Copy even if compaction has removed older values or tombstones."
 )
+@click.option(
+    "--source-server",
+    metavar="HOST:PORT,...",
+    help="Bootstrap servers of the cluster that has SOURCE.  [default: the cluster of the copy]",
+)
+@click.option(
+    "--source-properties",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Properties file for that cluster. --properties and --property never apply to it.",
+)
 @cluster_options
 def copy(
-    source: str, name: str, until: Position, groups: Sequence[str], allow_incomplete: bool, target: Target
+    source: str,
+    name: str,
+    until: Position,
+    groups: Sequence[str],
+    allow_incomplete: bool,
+    source_server: str | None,
+    source_properties: Path | None,
+    target: Target,
 ) -> None:
     """Create the topic NAME with the records that SOURCE had at a time, at the same offsets.
 
     The copy becomes writable when it is complete. Transactions that were open at that time are aborted in it. Run the
-    command again to resume an interrupted copy.
+    command again to resume an interrupted copy. If SOURCE is in another cluster, NAME may equal it.
     """
     import asyncio
 
@@ -60,21 +83,47 @@ def copy(
     source, name = source.removeprefix("topic/"), name.removeprefix("topic/")
     for topic in (source, name):
         check_name("topic", topic)
-    if source == name:
+    is_remote = source_server is not None or source_properties is not None
+    if source == name and not is_remote:
         raise click.UsageError("the copy needs a name of its own")
     if until.kind not in (Kind.TIME, Kind.END):
         raise click.UsageError("--until takes a time or `end`; write a Unix time with @, as in @1766757540")
     until_ms = until.number if until.kind is Kind.TIME else None
     request = CopyRequest(source, name, until_ms, _parse_groups(groups), allow_incomplete)
+    source_endpoint = _connect_to_source(source_server, source_properties) if is_remote else None
     target.metadata()  # explains a failed connection at once
     endpoint = Endpoint(target.addresses, target.settings)
 
     async def run() -> None:
-        await copy_topic(
-            request, TopicCopier(request, endpoint, LocalNetwork(), SystemClock(), random.SystemRandom())
+        copier = TopicCopier(
+            request, endpoint, LocalNetwork(), SystemClock(), random.SystemRandom(), source_endpoint
         )
+        await copy_topic(request, copier)
 
     asyncio.run(run())
+
+
+def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
+    """Check the connection to another cluster. It shares no setting with the target. Raises ClickException."""
+    from strandline_cli.client.protocol.endpoint import Endpoint
+
+    settings, optional = client_settings.load(properties)
+    if server is None:
+        client_settings.reject_misspelling(settings, "bootstrap.servers")
+    server_in_file = settings.pop("bootstrap.servers", "")
+    servers = server_in_file if server is None else server
+    if not servers.replace(",", "").strip():
+        raise click.UsageError(
+            "the source has no address; give --source-server HOST:PORT, or bootstrap.servers in --source-properties"
+        )
+    endpoint = Endpoint(servers, settings)
+    endpoint.validate()
+    try:
+        Target(servers, Path(), settings, optional=optional).metadata()
+    except click.ClickException as error:
+        message = re.sub(r"(?:--property and )?--(server|properties)\b", r"--source-\1", error.message)
+        raise click.ClickException(f"the source cluster: {message}") from None
+    return endpoint
 
 
 def _parse_groups(assignments: Sequence[str]) -> dict[str, str]:
@@ -93,11 +142,17 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
     """Make the copy, and print its progress and its result. Raises ClickException."""
     from strandline_cli.mirror.status import format_time
 
-    shown_at = time.monotonic()
+    progress, shown_at = ProgressLine(), time.monotonic()
 
     def show_progress(status: MirrorStatus) -> None:
         nonlocal shown_at
-        if status.lag is not None and time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S:
+        if progress.is_due():
+            progress.show("starting" if status.lag is None else f"{plural(status.lag, 'offset')} left")
+        elif (
+            not progress.is_enabled
+            and status.lag is not None
+            and time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S
+        ):
             shown_at = time.monotonic()
             click.echo(f"{plural(status.lag, 'offset')} left", err=True)
 
@@ -113,6 +168,7 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
         for warning in await copier.result_warnings(plan):
             warn(warning)
     finally:
+        progress.clear()
         copier.close()
     (topic,) = status.topics
     print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))

@@ -1,5 +1,6 @@
-"""`strandline topics copy`: a mirror within one cluster that has a new name and an end (design section 6.10).
+"""`strandline topics copy`: a mirror of one topic that has a name of its own and an end (design section 6.10).
 
+The *cut* is the first offset of each partition that is not copied. The source may be in the same cluster or in another.
 This module decides what to copy and whether the result may become writable. The copier moves the records.
 """
 
@@ -22,7 +23,7 @@ from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
-from strandline_cli.mirror import calls, checkpoint, rules
+from strandline_cli.mirror import calls, checkpoint, older_sources, rules
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
 from strandline_cli.mirror.copier import Copier
@@ -81,18 +82,34 @@ class TopicCopier:
     """Call `plan`, `run` and `close`. The coroutines raise CommandError."""
 
     def __init__(
-        self, request: CopyRequest, endpoint: Endpoint, network: Network, clock: Clock, rng: random.Random
+        self,
+        request: CopyRequest,
+        endpoint: Endpoint,
+        network: Network,
+        clock: Clock,
+        rng: random.Random,
+        source_endpoint: Endpoint | None = None,
     ) -> None:
+        """`endpoint` is the cluster of the copy. It also has the source, unless `source_endpoint` is given."""
         self._request = request
-        self._endpoint = endpoint
+        self._target_endpoint, self._source_endpoint = endpoint, source_endpoint or endpoint
         self._network, self._clock, self._rng = network, clock, rng
-        self._cluster = Cluster(
-            Side.TARGET, Connections(Side.TARGET, lambda: endpoint, network, clock, rng, CLIENT_ID)
+        self._source = self._connect(Side.SOURCE, self._source_endpoint)
+        self._target = self._connect(Side.TARGET, self._target_endpoint)
+
+    def _connect(self, side: Side, endpoint: Endpoint) -> Cluster:
+        return Cluster(
+            side, Connections(side, lambda: endpoint, self._network, self._clock, self._rng, CLIENT_ID)
         )
+
+    @property
+    def _is_one_cluster(self) -> bool:
+        return self._source.id == self._target.id
 
     def close(self) -> None:
         """Close the connections."""
-        self._cluster.connections.close()
+        self._source.connections.close()
+        self._target.connections.close()
 
     async def plan(self) -> CopyPlan:
         """Find the cut and check that the copy is possible. This changes nothing."""
@@ -110,8 +127,8 @@ class TopicCopier:
         spec = MirrorSpec(selected, copy=copy)
         copier = Copier(
             spec,
-            lambda: self._endpoint,
-            lambda: self._endpoint,
+            lambda: self._source_endpoint,
+            lambda: self._target_endpoint,
             network=self._network,
             clock=self._clock,
             rng=self._rng,
@@ -189,8 +206,8 @@ class TopicCopier:
     async def _retention_warnings(self) -> list[str]:
         """Describe each unlimited retention setting of the source that a tenant's limit has replaced in the copy."""
         name = self._request.name
-        theirs = await self._retrying(lambda: self._settings(self._request.source))
-        ours = await self._retrying(lambda: self._settings(name))
+        theirs = await self._retrying(self._source_settings)
+        ours = await self._retrying(self._copy_settings)
         return [
             f"{name} has {key}={ours[key].value} instead of -1, its tenant's limit, so old records may expire at once"
             for key in (_RETENTION, "retention.bytes")
@@ -233,27 +250,39 @@ class TopicCopier:
 
     async def _retrying(self, work: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `work`, which is repeated with new metadata after a failure such as an election."""
-        names, deadline = (self._request.source, self._request.name), self._clock.monotonic() + _GIVE_UP_S / 4
+        deadline = self._clock.monotonic() + _GIVE_UP_S / 4
         while True:
             try:
-                await self._cluster.refresh(names, names.__contains__)
-                for name, denial in self._cluster.denied.items():
-                    raise CommandError(f"{name}: {denial}; the copy needs {_PERMISSIONS}")
-                if names[0] not in self._cluster.topics:
-                    raise CommandError(f"there is no topic {names[0]}; list topics with: strandline topics")
+                await self._refresh()
                 return await work()
             except RequestError as error:
                 reason = problem_of(error).reason
+                is_remote = self._source_endpoint is not self._target_endpoint
+                message = f"the {error.side} cluster: {error}" if is_remote else str(error)
                 if reason is Reason.ACCESS_DENIED:
-                    raise CommandError(f"{error}; the copy needs {_PERMISSIONS}") from None
+                    raise CommandError(f"{message}; the copy needs {_PERMISSIONS}") from None
                 if reason not in UNAVAILABLE or self._clock.monotonic() > deadline:
-                    raise CommandError(str(error)) from None
+                    raise CommandError(message) from None
             await asyncio.sleep(_RETRY_S)
 
+    async def _refresh(self) -> None:
+        """Read the metadata of the source and of the copy. Raises RequestError or CommandError."""
+        source = self._request.source
+        for cluster, name in ((self._source, source), (self._target, self._request.name)):
+            await cluster.refresh([name], {name}.__contains__)
+            if denial := cluster.denied.get(name):
+                raise RequestError(cluster.side, f"{name}: {denial}", denial.code)
+        if source not in self._source.topics:
+            option = "" if self._is_one_cluster else f" --server {self._source_endpoint.servers}"
+            raise CommandError(f"there is no topic {source}; list topics with: strandline topics{option}")
+
     async def _plan(self) -> CopyPlan:
-        request, cluster, now_ms = self._request, self._cluster, self._clock.now_ms()
-        source = cluster.topics[request.source]
-        origin = mirror_source(cluster.id or "", source.id_text)
+        request, now_ms = self._request, self._clock.now_ms()
+        if self._is_one_cluster and request.source == request.name:
+            raise CommandError(
+                "the source and the target are the same cluster, so the copy needs a name of its own"
+            )
+        origin = mirror_source(self._source.id or "", self._source.topics[request.source].id_text)
         stored = await self._stored_ends(origin)
         # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
         ends = {index: row.offset for index, row in (await self._list_offsets(calls.LATEST)).items()}
@@ -264,35 +293,57 @@ class TopicCopier:
         is_same_cut = not stored or stored == ends
         if stored:
             # An interruption can leave the checkpoints of only some partitions. The others have no records yet.
-            ends = {index: stored.get(index, ends[index]) for index in cluster.topics[request.name].leaders}
+            ends = {
+                index: stored.get(index, ends[index]) for index in self._target.topics[request.name].leaders
+            }
         first = await self._list_offsets(0)
         times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
         if not times and not stored:
             before = f" from before {format_time(request.until_ms)}" if request.until_ms is not None else ""
             raise CommandError(f"{request.source} has no records{before}, so there is nothing to copy")
-        theirs = await self._settings(request.source)
+        theirs = await self._source_settings()
         settings = rules.copied_settings(theirs) | {MIRROR_SOURCE: origin}
         starts = {index: row.offset for index, row in (await self._list_offsets(calls.EARLIEST)).items()}
-        plan = CopyPlan(
-            ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, await self._access_warnings()
-        )
-        plan = await self._with_retention(plan, settings, min(times, default=now_ms))
+        oldest_ms = min(times, default=now_ms)
+        warnings = [*await self._access_warnings(), *self._expiry_warnings(settings, now_ms - oldest_ms)]
+        plan = CopyPlan(ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, warnings)
+        plan = await self._with_retention(plan, settings, oldest_ms)
         # Records that the source keeps out of the bucket must not get there through a copy.
         if theirs.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
             return plan._replace(settings={**plan.settings, _UPLOADS: "false"})
         return plan
 
+    def _expiry_warnings(self, settings: Mapping[str, str], oldest_age_ms: int) -> list[str]:
+        """Report expired records in another cluster. They are common in one that was restored to an earlier time."""
+        has_expired = (
+            "delete" in settings["cleanup.policy"] and 0 <= int(settings[_RETENTION]) < oldest_age_ms
+        )
+        warning = (
+            f"{self._request.source} has records older than its retention.ms, which the source cluster may delete "
+            "during the copy; to prevent that, set retention.ms=-1 there"
+        )
+        return [warning] if has_expired and not self._is_one_cluster else []
+
     async def _stored_ends(self, origin: str) -> dict[int, int]:
         """Return the cut of an interrupted copy. Raises CommandError if the name belongs to any other topic."""
         name = self._request.name
-        if (existing := self._cluster.topics.get(name)) is None:
+        if (existing := self._target.topics.get(name)) is None:
             return {}
-        settings = {key: setting.value for key, setting in (await self._settings(name)).items()}
+        settings = {key: setting.value for key, setting in (await self._copy_settings()).items()}
         if not is_following(settings) or settings[MIRROR_SOURCE] != origin:
             raise CommandError(f"the topic {name} exists already; choose another name")
-        offsets = await calls.fetch_offsets(self._cluster, checkpoint_group(name))
-        found = {index: checkpoint.decode(*entry, existing.id_text) for (_, index), entry in offsets.items()}
-        return {index: entry.cut for index, entry in found.items() if entry and entry.cut is not None}
+        offsets = await calls.fetch_offsets(self._target, checkpoint_group(name))
+        cuts = {}
+        for (_, index), committed in offsets.items():
+            if (stored := checkpoint.decode(*committed, existing.id_text)) is None:
+                continue
+            # Only a Mirror stores no cut. Resuming its topic would promote a standby.
+            if stored.cut is None:
+                raise CommandError(
+                    f"the topic {name} exists already and belongs to a Mirror; choose another name"
+                )
+            cuts[index] = stored.cut
+        return cuts
 
     async def _with_retention(self, plan: CopyPlan, settings: Mapping[str, str], oldest_ms: int) -> CopyPlan:
         """Keep the oldest record as long as a new one, if that is allowed. Also checks that the copy can be created."""
@@ -301,8 +352,8 @@ class TopicCopier:
             await self._validate(plan, settings)
             return plan
         name, age_ms = self._request.name, max(self._clock.now_ms() - oldest_ms, 0)
-        if name in self._cluster.topics:
-            return plan._replace(settings={_RETENTION: (await self._settings(name))[_RETENTION].value})
+        if name in self._target.topics:
+            return plan._replace(settings={_RETENTION: (await self._copy_settings())[_RETENTION].value})
         raised = {_RETENTION: str(min(retention_ms + age_ms, _MAX_RETENTION_MS))}
         try:
             await self._validate(plan, {**settings, **raised})
@@ -316,20 +367,23 @@ class TopicCopier:
         return plan._replace(settings=raised)
 
     async def _validate(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
-        if self._request.name not in self._cluster.topics:
+        if self._request.name not in self._target.topics:
             await calls.create_topic(
-                self._cluster, self._request.name, len(plan.ends), settings, validate_only=True
+                self._target, self._request.name, len(plan.ends), settings, validate_only=True
             )
 
     async def _access_warnings(self) -> list[str]:
         source, name = self._request.source, self._request.name
         effect = "With allowEveryoneIfNoAclFound, a topic without ACLs is open to all clients"
         try:
-            acls = await describe_acls(self._cluster)
+            acls = await describe_acls(self._target)
         except RequestError as error:
             if error.code != ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
                 raise
             return [f"ACLs are not copied, so only wildcard and prefixed ACLs apply to {name}. {effect}"]
+        if not self._is_one_cluster:
+            is_uncovered = acls is not None and not any(_applies(acl, name) for acl in acls)
+            return [f"ACLs are not copied, and none applies to {name}. {effect}"] if is_uncovered else []
         lost = [acl for acl in acls or () if _applies(acl, source) and not _applies(acl, name)]
         return [f"{len(lost)} of the ACLs of {source} do not apply to {name}. {effect}"] if lost else []
 
@@ -344,7 +398,7 @@ class TopicCopier:
     async def _find_gap(self, plan: CopyPlan, *, is_excused: bool = False) -> str | None:
         """Describe a gap below the cut. `is_excused` selects the gaps that are harmless under the current settings."""
         source = self._request.source
-        settings = await self._retrying(lambda: self._settings(source))
+        settings = await self._retrying(self._source_settings)
         is_compacted = "compact" in settings["cleanup.policy"].value
         # The cleaner does not read records that are younger than this lag, so none after the cut has replaced another.
         lag_ms = int(settings["min.compaction.lag.ms"].value)
@@ -385,7 +439,7 @@ class TopicCopier:
 
     async def _fetch(self, index: int, position: int) -> list[bytes]:
         """Return at least one batch of a source partition. Raises RequestError."""
-        cluster, key = self._cluster, (self._request.source, index)
+        cluster, key = self._source, (self._request.source, index)
         leader = cluster.leader(key)
         at = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
         row = (await calls.fetch(cluster, leader.broker, [at], FETCH_BYTES, _FETCH_WAIT_MS)).get(key)
@@ -398,15 +452,15 @@ class TopicCopier:
             )
         return found
 
-    async def _settings(self, name: str) -> dict[str, rules.Setting]:
-        found = (await calls.describe_settings(self._cluster, [name]))[name]
-        if isinstance(found, RequestError):
-            raise found
-        return found
+    async def _source_settings(self) -> Mapping[str, rules.Setting]:
+        return older_sources.translate_settings(await _read_settings(self._source, self._request.source))
+
+    async def _copy_settings(self) -> Mapping[str, rules.Setting]:
+        return await _read_settings(self._target, self._request.name)
 
     async def _list_offsets(self, timestamp: int) -> dict[int, Any]:
         """Return each source partition's row of ListOffsets. Its offset is -1 if all records are older."""
-        cluster, source, found = self._cluster, self._request.source, {}
+        cluster, source, found = self._source, self._request.source, {}
         keys = [(source, index) for index in cluster.topics[source].leaders]
         for broker, led in calls.by_leader(cluster, keys).items():
             rows = [
@@ -420,6 +474,13 @@ class TopicCopier:
                 check(cluster.side, row)
                 found[index] = row
         return found
+
+
+async def _read_settings(cluster: Cluster, topic: str) -> dict[str, rules.Setting]:
+    settings = (await calls.describe_settings(cluster, [topic]))[topic]
+    if isinstance(settings, RequestError):
+        raise settings
+    return settings
 
 
 def _applies(acl: AclRule, topic: str) -> bool:
