@@ -12,6 +12,8 @@ metadata:
   name: accessrules.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -164,6 +166,8 @@ metadata:
   name: clusters.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -2698,6 +2702,8 @@ metadata:
   name: clusterstates.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -2813,6 +2819,8 @@ metadata:
   name: mirrors.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -3281,6 +3289,8 @@ metadata:
   name: partitionsets.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -3536,6 +3546,8 @@ metadata:
   name: rebalances.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -3813,6 +3825,8 @@ metadata:
   name: topics.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -4739,6 +4753,8 @@ metadata:
   name: users.strandline.io
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
   scope: Namespaced
@@ -5085,7 +5101,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5109,7 +5125,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 automountServiceAccountToken: false
 ---
 # Source: strandline/templates/monitoring.yaml
@@ -5126,7 +5142,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 data:
   strandline.json: |
     {
@@ -5417,7 +5433,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 rules:
 - apiGroups: [""]
   resources: [nodes]
@@ -5498,7 +5514,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -5522,7 +5538,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 rules:
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
@@ -5545,7 +5561,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -5569,7 +5585,7 @@ metadata:
     app.kubernetes.io/part-of: strandline
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: strandline-0.2.0
+    helm.sh/chart: "strandline-0.2.0"
 spec:
   replicas: 2
   # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
@@ -5592,7 +5608,7 @@ spec:
         app.kubernetes.io/part-of: strandline
         app.kubernetes.io/version: "0.2.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: strandline-0.2.0
+        helm.sh/chart: "strandline-0.2.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:

@@ -28,6 +28,8 @@ operator:
   # One operator is active. The second stands by and takes over within 10 s if the first one or its node fails.
   replicas: 2
   logLevel: INFO
+  # Additional variables of the operator's container, as in a pod: [{name: TZ, value: UTC}]. Brokers do not get them.
+  env: []
   resources:
     requests:
       cpu: 100m

@@ -11,12 +11,17 @@ app.kubernetes.io/component: operator
 strandline.io/release: {{ .Release.Name }}
 {{- end }}
 
+{{/* Turns a version into a valid label value. Flux appends `+DIGEST` to the chart's version. */}}
+{{- define "strandline.labelValue" -}}
+{{ regexReplaceAll "[^A-Za-z0-9._-]" . "_" | trunc 63 | trimAll "._-" | quote }}
+{{- end }}
+
 {{- define "strandline.labels" -}}
 {{ include "strandline.selector" . }}
 app.kubernetes.io/part-of: strandline
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "strandline.labelValue" .Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+helm.sh/chart: {{ include "strandline.labelValue" (printf "%s-%s" .Chart.Name .Chart.Version) }}
 {{- end }}
 
 {{- define "strandline.image" -}}

@@ -92,6 +92,15 @@ spec:
             {{- end }}
             - name: STRANDLINE_OPERATOR_CLUSTERS_AT_ONCE
               value: {{ $brokers.clustersAtOnce | default "" | quote }}
+            {{- range $operator.env }}
+            - name: {{ .name | quote }}
+              {{- if .valueFrom }}
+              valueFrom: {{ toJson .valueFrom }}
+              {{- else if hasKey . "value" }}
+              {{- /* Without toJson, Helm writes a large number with an exponent. */}}
+              value: {{ kindIs "string" .value | ternary .value (toJson .value) | quote }}
+              {{- end }}
+            {{- end }}
           ports:
             - name: health
               containerPort: 8080

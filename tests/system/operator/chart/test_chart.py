@@ -69,7 +69,11 @@ def test_the_plain_manifests_hold_the_definitions_of_this_repository() -> None:
     for path in sorted((ROOT / "crds").glob("*.yaml")):
         expected = yaml.safe_load(path.read_text(encoding="utf-8"))
         assert definitions.pop(expected["metadata"]["name"]) == expected, "run `make manifests`"
-        assert expected["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+        assert expected["metadata"]["annotations"] == {
+            "helm.sh/resource-policy": "keep",
+            "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        }, "deleting a CRD deletes the state of all clusters"
     assert not definitions
 
 
@@ -350,3 +354,23 @@ def test_only_a_value_grants_access_to_tls_routes_and_to_no_other_kind(namespace
     objects = rendered(f"--set=brokers.tlsRoutes=true,watchNamespace={namespace}")
     assert grants(objects) == [(kind, ["tlsroutes"])]
     assert OperatorSettings.from_environment(environment(objects)).tls_routes
+
+
+@needs_helm
+def test_additional_variables_reach_the_operator_as_text() -> None:
+    reference = {"name": "C", "valueFrom": {"secretKeyRef": {"name": "proxy", "key": "url"}}}
+    variables = [{"name": "A", "value": 31536000}, {"name": "B", "value": 'a: "b"'}, reference]
+    (deployment,) = of_kind(rendered("--set-json", f"operator.env={json.dumps(variables)}"), "Deployment")
+    container = deployment["spec"]["template"]["spec"]["containers"][0]
+    assert container["env"][-3:] == [{"name": "A", "value": "31536000"}, *variables[1:]]
+
+
+@needs_helm
+def test_labels_are_valid_with_build_metadata_in_the_versions(tmp_path: Path) -> None:
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    version = f"0.2.0+{'a' * 45}.{'b' * 20}"  # The chart's label is cut at the dot.
+    metadata = yaml.safe_load((chart / "Chart.yaml").read_text())
+    (chart / "Chart.yaml").write_text(yaml.safe_dump(metadata | {"version": version, "appVersion": version}))
+    for obj in rendered(chart=chart):
+        for value in obj["metadata"]["labels"].values():
+            assert re.fullmatch(r"[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?", value)
