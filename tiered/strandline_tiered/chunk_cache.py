@@ -1,7 +1,9 @@
 """An in-memory cache for chunks of bucket objects, and a disk cache for the chunks that it evicts.
 
 `ChunkCache` is an LRU cache without I/O or a clock. It never exceeds its limit, because chunks in flight count too. A
-fetch first reserves space, and then either fills or releases the reservation.
+fetch first reserves space, and then either fills or releases the reservation. An entry that its reader has finished is
+*retired*. Retired entries are evicted first, so a fast reader does not displace what slower ones still need. They keep a
+small part of the cache, for readers that follow each other closely.
 
 `DiskCache` stores one file per chunk in a dedicated directory, which it empties at startup. Each file contains the
 chunk's name and a CRC-32C. A file that fails either check is dropped, and the chunk is fetched again. A full or broken
@@ -28,6 +30,9 @@ logger = logging.getLogger(__name__)
 
 V = TypeVar("V")
 
+_RETIRED_SHARE = 6
+"""Retired entries are evicted first while they fill more than one part in this many of the cache."""
+
 # Files of the disk cache.
 MAGIC = b"STRNDCHK"
 MAX_PENDING = 2
@@ -40,7 +45,7 @@ _TEMPORARY = ".incoming"
 
 
 class ChunkName(NamedTuple):
-    """Identifies the chunk of an object that begins at `start`. All readers use the same chunk size."""
+    """Identifies the chunk of an object that begins at `start`."""
 
     key: str
     start: int
@@ -69,13 +74,16 @@ class _Entry(Generic[V]):
 
 
 class ChunkCache(Generic[V]):
-    """An LRU cache of at most `limit_bytes`, including reservations. `unused_bytes` counts unrequested read-ahead."""
+    """An LRU cache of at most `limit_bytes`, including reservations."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
-        self.unused_bytes = 0
         self._entries: OrderedDict[ChunkName, _Entry[V]] = OrderedDict()
+        # The retired ones of `_entries`, in the order of their retirement.
+        self._retired: OrderedDict[ChunkName, None] = OrderedDict()
+        self._retired_bytes = 0
+        self._reserved_bytes = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -89,57 +97,73 @@ class ChunkCache(Generic[V]):
         if entry is None:
             return None
         self._entries.move_to_end(name)
-        if entry.unused:
-            entry.unused = False
-            self.unused_bytes -= entry.size
+        entry.unused = False
         return entry.value
 
-    def keep(self, name: ChunkName) -> bool:
-        """Mark an entry as most recently used without counting it as requested. Return False if it is not cached."""
-        if name not in self._entries:
-            return False
-        self._entries.move_to_end(name)
-        return True
+    def size_of(self, name: ChunkName) -> int:
+        """Return the size of an entry, or 0 if it is not cached."""
+        entry = self._entries.get(name)
+        return 0 if entry is None else entry.size
+
+    def keep(self, name: ChunkName) -> None:
+        """Mark an entry, if there is one, as needed soon. It does not count as requested."""
+        if name in self._entries:
+            self._entries.move_to_end(name)
+            self._end_retirement(name)
+
+    def retire(self, name: ChunkName) -> None:
+        """Mark an entry, if there is one, as finished."""
+        if name in self._entries:
+            self._end_retirement(name)
+            self._retired[name] = None
+            self._retired_bytes += self._entries[name].size
+
+    def can_reserve(self, size: int) -> bool:
+        """Whether the other reservations leave room for `size` bytes."""
+        return self._reserved_bytes + size <= self.limit_bytes
 
     def reserve(self, size: int) -> list[Evicted[V]]:
-        """Reserve `size` bytes and return the evicted entries. Raises MemoryError if other reservations leave no room."""
+        """Reserve `size` bytes and return the evicted entries. Raises MemoryError unless `can_reserve`."""
+        if not self.can_reserve(size):
+            raise MemoryError(f"no room for {size} bytes beside {self._reserved_bytes} of {self.limit_bytes}")
         evicted: list[Evicted[V]] = []
         while self.used_bytes + size > self.limit_bytes:
-            if not self._entries:
-                raise MemoryError(f"no room for {size} bytes beside {self.used_bytes} of {self.limit_bytes}")
-            name, entry = self._entries.popitem(last=False)
-            self._forget(entry)
+            has_many_retired = self._retired_bytes > self.limit_bytes // _RETIRED_SHARE
+            name = next(iter(self._retired if has_many_retired else self._entries))
+            entry = self._entries[name]
+            self.discard(name)
             evicted.append(Evicted(name, entry.value, entry.sequential, entry.unused))
         self.used_bytes += size
+        self._reserved_bytes += size
         return evicted
 
     def release(self, size: int) -> None:
         """Release a reservation."""
         self.used_bytes -= size
-        assert self.used_bytes >= 0, "more bytes were released than reserved"
+        self._reserved_bytes -= size
+        assert self._reserved_bytes >= 0, "more bytes were released than reserved"
 
     def fill(self, name: ChunkName, value: V, size: int, *, unused: bool, sequential: bool = False) -> None:
         """Turn a reservation of `size` bytes into an entry. See `Evicted` for the flags."""
         self.discard(name)
         self._entries[name] = _Entry(value, size, unused=unused, sequential=sequential)
-        if unused:
-            self.unused_bytes += size
+        self._reserved_bytes -= size
 
     def discard(self, name: ChunkName) -> None:
         """Drop an entry, if there is one."""
-        entry = self._entries.pop(name, None)
-        if entry is not None:
-            self._forget(entry)
+        if name in self._entries:
+            self._end_retirement(name)
+            self.used_bytes -= self._entries.pop(name).size
 
     def discard_objects(self, is_obsolete: Callable[[str], bool]) -> None:
         """Drop all chunks of the objects whose keys are obsolete."""
         for name in [name for name in self._entries if is_obsolete(name.key)]:
             self.discard(name)
 
-    def _forget(self, entry: _Entry[V]) -> None:
-        self.used_bytes -= entry.size
-        if entry.unused:
-            self.unused_bytes -= entry.size
+    def _end_retirement(self, name: ChunkName) -> None:
+        if name in self._retired:
+            del self._retired[name]
+            self._retired_bytes -= self._entries[name].size
 
 
 class InThread(Protocol):

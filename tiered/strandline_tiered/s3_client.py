@@ -155,7 +155,7 @@ class S3Config:
     connect_timeout_s: float = 5.0
     read_timeout_s: float = 20.0
     """Maximum idle time while waiting for a response."""
-    max_connections: int = 32
+    max_connections: int = 48
 
     def __post_init__(self) -> None:
         if not self.bucket or "/" in self.bucket:

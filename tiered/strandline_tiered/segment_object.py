@@ -43,6 +43,8 @@ _END = struct.Struct(">IHH8s")
 _SECTIONS = 6
 FOOTER_BYTES = _HEAD.size + _SECTIONS * _SECTION.size + _END.size
 
+_PARSED_TAIL_BYTES = 4096
+"""Approximate memory of the Python objects in a `Tail`."""
 _CHECKSUM = struct.Struct(">I")
 _EPOCH = struct.Struct(">iq")
 _OFFSET_ENTRY = struct.Struct(">II")
@@ -271,6 +273,13 @@ class Tail:
     def aborted_transactions(self) -> memoryview:
         """See `Companions.aborted_transactions`."""
         return self._sections[3]
+
+    def summary(self) -> Tail:
+        """Return a copy with only the checksums and the aborted transactions, which is all that a scan needs."""
+        checksums, _, _, aborted, _, _ = self._sections
+        sections = (bytes(checksums), b"", b"", bytes(aborted), b"", b"")
+        size = len(checksums) + len(aborted) + _PARSED_TAIL_BYTES
+        return Tail(self.footer, tuple(map(memoryview, sections)), size)
 
     def offset_entry(self, offset: int) -> tuple[int, int] | None:
         """Return (last offset, position) of the last indexed batch that ends at or below `offset`, if there is one."""

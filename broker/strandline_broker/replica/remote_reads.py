@@ -16,7 +16,8 @@ forever, which consumers retry silently. Strandline returns an error that ends t
   seek past it. A reset to the earliest offset would read the same records in an endless loop.
 
 At most `CONCURRENCY` reads run and `MAX_WAITING` are queued; further partitions return no records. Results are cached up to
-`MAX_CACHED_BYTES` and for `CACHE_TTL_S`, but one result may have any size.
+`MAX_CACHED_BYTES` and for `CACHE_TTL_S`, but one result may have any size. A fetch starts more than one read only while the
+cache has room for all results, because slow consumers would otherwise evict each other's records before they fetch them.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-CONCURRENCY = 16
+CONCURRENCY = 32
 MAX_WAITING = 1000
-MAX_PER_FETCH = 8
+MAX_PER_FETCH = 16
 """Most reads that one fetch, and therefore one connection, may start."""
 MAX_READ_BYTES = 4 << 20
 MAX_CACHED_BYTES = 32 << 20
@@ -96,6 +97,7 @@ class RemoteReads:
         self._max_open = concurrency + max_waiting
         self._max_cached_bytes = max_cached_bytes
         self._open: dict[_Key, RemoteRead] = {}
+        self._open_bytes = 0
         self._cached: OrderedDict[_Key, RemoteRead] = OrderedDict()
         self._cached_bytes = 0
         self._failing_since: float | None = None
@@ -114,15 +116,21 @@ class RemoteReads:
             and self._clock.monotonic() - self._failing_since > FAILURE_TIMEOUT_S
         )
 
+    def has_room(self, max_bytes: int) -> bool:
+        """Whether a further result fits beside the cached and expected ones. A quarter is left for fetches' first reads."""
+        expected_bytes = self._cached_bytes + self._open_bytes + min(max_bytes, MAX_READ_BYTES)
+        return expected_bytes <= self._max_cached_bytes * 3 // 4
+
     def get_or_start(
         self, partition: Partition, remote: RemoteLog, offset: int, max_bytes: int, *, may_start: bool
     ) -> RemoteRead | None:
         """Return the cached or running read for these records, or start one. Return None if none can be started now."""
-        key = (partition, offset, min(max_bytes, MAX_READ_BYTES))
+        key = (partition, offset, max(0, min(max_bytes, MAX_READ_BYTES)))
         read = self._cached.get(key) or self._open.get(key)
         if read is not None or not may_start or len(self._open) >= self._max_open:
             return read
         read = self._open[key] = RemoteRead(key)
+        self._open_bytes += key[2]
         read.task = self._loop.create_task(self._run(read, remote))
         read.task.add_done_callback(_report)
         return read
@@ -137,7 +145,7 @@ class RemoteReads:
         read.waiters.pop(waiter, None)
         if lost and not read.waiters and not read.started and read.task is not None:
             read.task.cancel()
-            self._open.pop(read.key, None)
+            self._finish(read)
 
     async def _run(self, read: RemoteRead, remote: RemoteLog) -> None:
         partition, offset, max_bytes = read.key
@@ -184,15 +192,19 @@ class RemoteReads:
             if aborted:
                 end = max(header.next_offset for _, header in iter_batches(data))
                 read.aborted = [txn for txn in aborted if txn.first_offset < end]
-        self._open.pop(read.key, None)
+        self._finish(read)
         self._cache(read)
         for waiter in list(read.waiters):
             waiter.data_arrived(0)
 
+    def _finish(self, read: RemoteRead) -> None:
+        if self._open.pop(read.key, None) is not None:
+            self._open_bytes -= read.key[2]
+
     def _failed(self, read: RemoteRead, error: Exception) -> None:
         """Drop a failed read without waking its waiters. They wait until their timeout, and the next fetch retries."""
         self.failures += 1
-        self._open.pop(read.key, None)
+        self._finish(read)
         if self._failing_since is None:
             self._failing_since = self._clock.monotonic()
             logger.warning("%r: cannot read offset %d from the bucket: %s", read.key[0], read.key[1], error)
@@ -224,7 +236,7 @@ class RemoteReads:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._open.clear()
         self._cached.clear()
-        self._cached_bytes = 0
+        self._cached_bytes = self._open_bytes = 0
 
 
 def _report(task: asyncio.Task[None]) -> None:

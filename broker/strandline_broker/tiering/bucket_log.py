@@ -1,8 +1,8 @@
 """Implements `RemoteLog` and `TierBootstrap` on a partition's objects in the bucket.
 
 A read finds the object in the manifest, an approximate position in the object's offset index, and the exact position by
-scanning batch headers. `strandline_tiered.remote_reader` fetches, verifies and caches chunks and tails. `BucketCache`
-caches manifest pages.
+scanning batch headers. A read that continues an earlier one needs no index. `strandline_tiered.remote_reader` fetches,
+verifies and caches chunks and tails. `BucketCache` caches manifest pages.
 
 Each broker has one `BucketReader`, which creates a `BucketLog` for each partition that it leads. Store errors become
 RemoteUnavailable, and decoding or checksum errors become RemoteCorrupt.
@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 from collections import OrderedDict
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.inspection import first_record, latest_record
@@ -32,13 +32,13 @@ from strandline_broker.replica.remote import (
 )
 from strandline_broker.tiering.object_times import ObjectTimes
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, read_header
-from strandline_tiered.chunk_cache import MAX_PENDING
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.losses import readable_from
 from strandline_tiered.manifest import Entry, PageRef, find_in
 from strandline_tiered.manifest_format import load_page
 from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
 from strandline_tiered.remote_reader import ReaderConfig, RemoteReader, SegmentRef
+from strandline_tiered.scans import MAX_SCANS
 from strandline_tiered.segment_object import FOOTER_BYTES, parse_footer, parse_tail
 
 if TYPE_CHECKING:
@@ -58,27 +58,12 @@ V = TypeVar("V")
 
 MIN_MEMORY_BYTES = 24 << 20
 """The minimum memory that a reader needs."""
-_CHUNK_BYTES = 4 << 20
-_MAX_REQUESTS = 8
 _PAGE_SHARE = 16
 """Manifest pages get one part in this many of the memory."""
 _SCANNED_BYTES = 256 << 10
 """Number of bytes per read during a timestamp search."""
-_INDEX_SLACK = 8 << 10
-"""Extra bytes per read, because the wanted batch may start about one index interval after the indexed position."""
-
-
-def reader_config(memory_bytes: int, *, has_disk: bool) -> ReaderConfig:
-    """Derive the reader's limits from `memory_bytes`, which is at least MIN_MEMORY_BYTES."""
-    room = memory_bytes - (MAX_PENDING * _CHUNK_BYTES if has_disk else 0)
-    requests = max(1, min(_MAX_REQUESTS, room // (2 * _CHUNK_BYTES)))
-    # A single consumer may use all request slots, because throughput from a bucket depends on parallel connections.
-    return ReaderConfig(
-        memory_bytes=memory_bytes,
-        chunk_bytes=_CHUNK_BYTES,
-        max_requests=requests,
-        max_ahead_chunks=requests,
-    )
+_MIN_READ_BYTES = 8 << 10
+"""The wanted batch may start about one index interval after the indexed position."""
 
 
 class BucketReader:
@@ -88,10 +73,10 @@ class BucketReader:
         self._store = store
         self._disk = disk
         pages = memory_bytes // _PAGE_SHARE
-        self.segments = RemoteReader(
-            store, reader_config(memory_bytes - pages, has_disk=disk is not None), disk=disk
-        )
+        self.segments = RemoteReader(store, ReaderConfig(memory_bytes - pages), disk=disk)
         self._pages: BucketCache[tuple[Entry, ...]] = BucketCache(pages)
+        # Maps the object and offset at which a recent read ended to the position of the next batch.
+        self._read_ends: OrderedDict[tuple[SegmentRef, int], int] = OrderedDict()
 
     @property
     def cached_bytes(self) -> int:
@@ -107,6 +92,16 @@ class BucketReader:
     def log_of(self, keys: PartitionKeys, manifest: Manifest) -> BucketLog:
         """Return the remote log that the manifest describes."""
         return BucketLog(self, keys, manifest)
+
+    def note_read_end(self, segment: SegmentRef, offset: int, position: int) -> None:
+        """Remember that the records from `offset` on begin at `position`."""
+        self._read_ends[segment, offset] = position
+        if len(self._read_ends) > MAX_SCANS:
+            self._read_ends.popitem(last=False)
+
+    def take_read_end(self, segment: SegmentRef, offset: int) -> int | None:
+        """Remove and return the position that `note_read_end` remembered, if there is one."""
+        return self._read_ends.pop((segment, offset), None)
 
     async def modified_ms(self, key: str) -> int | None:
         """Return `ObjectInfo.modified_ms` of an object. Raises ObjectStoreError."""
@@ -224,30 +219,35 @@ class BucketLog:
 
     async def _read(self, entry: Entry, offset: int, max_bytes: int) -> memoryview:
         segment, reader = self._ref(entry), self._reader.segments
-        following = self.manifest.first_from(entry.end_offset)
-        then = self._ref(following) if isinstance(following, Entry) else None
-        indexed = (await reader.tail(segment)).offset_entry(offset)
-        position, wanted = entry.start_position, max_bytes + _INDEX_SLACK
-        if indexed is not None and indexed[1] > position:
-            data = memoryview(await reader.read(segment, indexed[1], wanted, then=then))
-            if _is_indexed_batch(data, indexed[0]):
-                start, end, needed = _cut(segment.key, indexed[1], data, offset, max_bytes)
-                if end > start:
-                    return data[start:end]
-                position, wanted = indexed[1] + start, max(needed, max_bytes)
+        then = await self._following(entry)
+        position = self._reader.take_read_end(segment, offset)
+        if position is None:
+            position = entry.start_position
+            if offset > entry.start_offset:
+                position = max(position, await self._position_of(entry, offset))
+        wanted = reader.preferred_bytes(segment, position, max(max_bytes, _MIN_READ_BYTES))
         while position < segment.log_bytes:
-            data = memoryview(await reader.read(segment, position, wanted, then=then))
-            start, end, needed = _cut(segment.key, position, data, offset, max_bytes)
-            if end > start:
-                return data[start:end]
+            data = memoryview(await reader.read(segment, position, wanted))
+            cut = _cut(segment.key, position, data, offset, max_bytes)
+            if cut.end > cut.start:
+                self._reader.note_read_end(segment, cut.next_offset, position + cut.end)
+                reader.advance(segment, position + cut.start, position + cut.end, then)
+                return data[cut.start : cut.end]
             # The data holds no complete batch at or after `offset`, so read on. Each round either advances or reads
             # more bytes than the round before.
-            if position + start + needed > segment.log_bytes:
+            position += cut.start
+            if position + cut.needed_bytes > segment.log_bytes:
                 break
-            position += start
-            wanted = max(needed, max_bytes + _INDEX_SLACK)
+            wanted = max(cut.needed_bytes, max_bytes, _MIN_READ_BYTES)
             await asyncio.sleep(0)  # a cached read does not yield
         raise RemoteCorrupt(f"{segment.key} has no batch that holds offset {offset}")
+
+    async def _following(self, entry: Entry) -> SegmentRef | None:
+        """Return the next object, for read-ahead, unless that needs another page of the manifest."""
+        part = self.manifest.first_from(entry.end_offset)
+        if isinstance(part, PageRef) and part.start_offset < entry.end_offset:
+            part = find_in(await self._reader.page(part.key(self._keys), part), entry.end_offset)
+        return self._ref(part) if isinstance(part, Entry) else None
 
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         """See `RemoteLog.aborted_transactions`."""
@@ -258,7 +258,7 @@ class BucketLog:
             entry = await self._entry(offset)
             if not entry.has_aborted_transactions:
                 return []
-            tail = await self._reader.segments.tail(self._ref(entry))
+            tail = await self._reader.segments.summary(self._ref(entry))
             try:
                 aborted = decode_aborted(tail.aborted_transactions)
             except DecodeError as error:
@@ -432,6 +432,7 @@ class BucketLog:
                 at, needed = at + needed, HEADER_SIZE
             if position + at < entry.log_bytes < position + at + needed:
                 raise RemoteCorrupt(f"{segment.key} ends within a batch")
+            self._reader.segments.advance(segment, position, position + at)
             position += at
             wanted = max(_SCANNED_BYTES, needed)
             await asyncio.sleep(0)  # a cached read does not yield
@@ -461,12 +462,20 @@ def _header(key: str, position: int, data: memoryview, at: int) -> BatchHeader:
     return header
 
 
-def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int) -> tuple[int, int, int]:
-    """Return (start, end, needed) for the complete batches in `data`, starting with the one that holds `offset`.
+class _Cut(NamedTuple):
+    """A range of complete batches in a buffer. It is empty if the first wanted batch is incomplete."""
 
-    If that batch is incomplete, `end` equals `start`, and `needed` is the number of bytes known to be required from
-    there.
-    """
+    start: int
+    end: int
+    next_offset: int
+    """The offset after the range."""
+    needed_bytes: int
+    """For an empty range, the number of bytes from `start` on that are known to be required."""
+
+
+def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int) -> _Cut:
+    """Find the complete batches in `data`, starting with the one that holds `offset`."""
+    next_offset = offset
     start = end = -1
     at = 0
     while at + HEADER_SIZE <= len(data):
@@ -476,15 +485,15 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
             if start < 0:
                 start = end = at
             if after > len(data):
-                return start, end, header.size
+                return _Cut(start, end, next_offset, header.size)
             if after - start > max_bytes and end > start:
                 break
-            end = after
+            end, next_offset = after, header.next_offset
         elif after > len(data):
             # Skip a large batch that precedes the requested one.
-            return after, after, HEADER_SIZE
+            return _Cut(after, after, offset, HEADER_SIZE)
         at = after
-    return (start, end, 0) if start >= 0 else (at, at, HEADER_SIZE)
+    return _Cut(start, end, next_offset, 0) if start >= 0 else _Cut(at, at, offset, HEADER_SIZE)
 
 
 def _identity(batch: memoryview) -> memoryview:

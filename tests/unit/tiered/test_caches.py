@@ -49,12 +49,9 @@ def test_read_ahead_bytes_count_as_unused_until_they_are_read() -> None:
     cache: ChunkCache[str] = ChunkCache(30)
     put(cache, 1, 10, unused=True)
     put(cache, 2, 10, unused=True)
-    assert cache.unused_bytes == 20
     cache.get(name(1))
     cache.get(name(1))
-    assert cache.unused_bytes == 10
     assert [found.unused for found in cache.reserve(30)] == [True, False]
-    assert cache.unused_bytes == 0
 
 
 @given(st.lists(st.tuples(st.sampled_from("rgdo"), st.integers(0, 5), st.integers(1, 12), st.booleans())))
@@ -75,7 +72,6 @@ def test_sums_are_right(steps: list[tuple[str, int, int, bool]]) -> None:
             cache.discard_objects("k".__eq__)
             sizes.clear()
         assert cache.used_bytes == sum(size for size, _ in sizes.values()) <= 20
-        assert cache.unused_bytes == sum(size for size, unused in sizes.values() if unused)
         assert len(cache) == len(sizes)
 
 

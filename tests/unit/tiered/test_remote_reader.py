@@ -28,9 +28,7 @@ from strandline_tiered.object_store import NoSuchObject, PartsSource, Unavailabl
 from strandline_tiered.remote_reader import ATTEMPTS, ReaderConfig, RemoteReader, SegmentRef
 from strandline_tiered.segment_object import build
 
-CONFIG = ReaderConfig(
-    memory_bytes=16 * MIB, chunk_bytes=MIB, max_requests=4, max_waiting=16, max_ahead_chunks=4
-)
+CONFIG = ReaderConfig(memory_bytes=16 * MIB, chunk_bytes=MIB, max_requests=4, max_waiting=16)
 
 
 async def inline(work: Callable[..., Any], /, *arguments: Any) -> Any:
@@ -68,6 +66,12 @@ class Bucket:
 
     def reader(self, config: ReaderConfig = CONFIG, *, disk: DiskCache | None = None) -> RemoteReader:
         return RemoteReader(self, config, disk=disk)  # type: ignore[arg-type]  # only `get` is called
+
+
+async def consume(reader, segment, position, step, then=None):
+    """Read a little more than a step, as a broker does whose read ends within a batch."""
+    await reader.read(segment, position, step + 1000)
+    reader.advance(segment, position, position + step, then)
 
 
 def now() -> float:
@@ -151,21 +155,17 @@ def test_concurrent_reads_of_one_chunk_share_a_request() -> None:
     virtually(scenario)
 
 
-def test_the_tail_of_what_was_read_ahead_stays_as_long_as_its_chunk() -> None:
+def test_a_fast_scan_does_not_evict_what_a_paused_scan_needs() -> None:
     async def scenario() -> None:
-        bucket = Bucket(2 * MIB, 2 * MIB, *[MIB] * 20)
+        bucket = Bucket(2 * MIB, 2 * MIB, 24 * MIB)
         reader = bucket.reader()
-        here, then, *others = bucket.segments
+        here, then, other = bucket.segments
         for position in range(0, 2 * MIB, MIB // 2):
-            await reader.read(here, position, MIB // 2 + 1000, then=then)
-        await asyncio.sleep(2)
-        assert (then.key, 0, MIB) in bucket.requests
-        # More than the cache holds comes by, while the reader stays near the end of its segment.
-        for other in others:
-            await reader.read(other, 0, 10)
-            await reader.read(here, 2 * MIB - 1000, 1000, then=then)
+            await consume(reader, here, position, MIB // 2, then)
+        for position in range(0, 24 * MIB, MIB):
+            await consume(reader, other, position, MIB)
         before = len(bucket.requests)
-        await reader.locate(then, 100)
+        await reader.summary(then)
         await reader.read(then, 0, 1000)
         assert len(bucket.requests) == before
 
@@ -197,10 +197,12 @@ def test_a_sequential_reader_waits_little(step: int) -> None:
             then = bucket.segments[number + 1] if number < 2 else None
             position = 0
             while position < segment.log_bytes:
-                data = await reader.read(segment, position, step, then=then)
+                data = await reader.read(segment, position, step)
                 assert data == bucket.logs[number][position : position + len(data)]
                 # A broker gives whole batches only, and comes back to the beginning of the one that was cut.
-                position += len(data) if position + len(data) == segment.log_bytes else len(data) * 9 // 10
+                used = len(data) if position + len(data) == segment.log_bytes else len(data) * 9 // 10
+                reader.advance(segment, position, position + used, then)
+                position += used
         chunks = [request for request in bucket.requests if request[1] < 8 * MIB]
         assert len(chunks) == len(set(chunks)) == 24
         assert now() < 24 * 0.5, "read-ahead saves most of the round trips"
@@ -214,17 +216,10 @@ def test_consumed_chunks_do_not_evict_the_read_ahead_of_another_reader() -> None
     async def scenario() -> None:
         size, step = 12 * MIB, MIB // 4
         bucket = Bucket(size, size, size, size, delay_s=0.05)
-        reader = bucket.reader(
-            ReaderConfig(memory_bytes=13 * MIB, chunk_bytes=MIB, max_requests=6, max_ahead_chunks=4)
-        )
-
-        async def read(segment: SegmentRef, position: int) -> None:
-            await reader.tail(segment)  # where an offset is looked up
-            # A little more than a step, as who looks for the end of a batch does.
-            await reader.read(segment, position, step + 1000)
+        reader = bucket.reader(ReaderConfig(memory_bytes=13 * MIB, chunk_bytes=MIB, max_requests=6))
 
         for position in range(0, size, step):
-            await asyncio.gather(*(read(segment, position) for segment in bucket.segments))
+            await asyncio.gather(*(consume(reader, segment, position, step) for segment in bucket.segments))
             await asyncio.sleep(0.01)
         assert reader.counters.unused == 0
         # 12 chunks and a tail of each, and few of them twice: memory is really short.
@@ -239,6 +234,7 @@ def test_a_reader_that_jumps_about_reads_nothing_ahead() -> None:
         reader = bucket.reader()
         for chunk in (50, 3, 20, 33, 10, 41):
             await reader.read(bucket.segments[0], chunk * MIB + 5, 1000)
+            reader.advance(bucket.segments[0], chunk * MIB + 5, chunk * MIB + 1005)
         assert reader.counters.read_ahead == 0
         assert len(bucket.requests) == 7
 
@@ -274,7 +270,10 @@ def test_a_failure_reaches_all_waiters_and_is_not_cached() -> None:
         await asyncio.sleep(5)
         assert reader.memory_bytes == 0
         assert await reader.read(bucket.segments[0], 0, 10) == bucket.logs[0][:10]
-        assert reader.memory_bytes == MIB + bucket.segments[0].object_bytes - MIB
+        assert (
+            reader.memory_bytes
+            == bucket.segments[0].object_bytes + (await reader.summary(bucket.segments[0])).size
+        )
 
     virtually(scenario)
 
@@ -385,7 +384,6 @@ def test_only_the_chunks_of_purged_topics_are_dropped() -> None:
                 await reader.read(stored._replace(key=key), 0, 10)
             assert {key for key, _, _ in bucket.requests} == set(uncached)
             reader.forget_topics({UUID(int=1)})
-            assert {name.key for name in reader._streams} == {keys[1]}
 
     virtually(scenario)
 
@@ -397,8 +395,7 @@ def test_a_sequential_reader_does_not_write_what_it_reads_to_the_disk(tmp_path: 
         disk.open()
         reader = bucket.reader(disk=disk)
         for position in range(0, 60 * MIB, MIB // 2):
-            # A little more than it goes on by, as who looks for the end of a batch.
-            await reader.read(bucket.segments[0], position, MIB // 2 + 1000)
+            await consume(reader, bucket.segments[0], position, MIB // 2)
             await asyncio.sleep(1)
         await disk.close()
         # What it had to wait for, in the beginning, was not read ahead.
@@ -418,7 +415,7 @@ def test_fast_readers_do_not_write_to_the_disk_cache(tmp_path: Path, readers: in
 
         async def read(segment: SegmentRef) -> None:
             for position in range(0, 30 * MIB, MIB // 2):
-                await reader.read(segment, position, MIB // 2 + 1000)
+                await consume(reader, segment, position, MIB // 2)
 
         await asyncio.gather(*map(read, bucket.segments))
         await disk.close()
@@ -453,7 +450,7 @@ def test_closing_cancels_reads_in_flight() -> None:
         {"chunk_bytes": 0},
         {"max_requests": 0},
         {"max_waiting": 1},
-        {"memory_bytes": 7 * MIB},
+        {"memory_bytes": 2 * MIB - 1},
     ],
 )
 def test_a_configuration_that_cannot_keep_its_bounds_is_rejected(options: dict[str, int]) -> None:
@@ -491,8 +488,9 @@ async def act(reader: RemoteReader, bucket: Bucket, step: tuple[str, int, int, i
         assert await reader.read(segment, position, length) == log[position : position + length]
     elif kind == "scan":
         for _ in range(6):
-            data = await reader.read(segment, position, length, then=then)
+            data = await reader.read(segment, position, length)
             assert data == log[position : position + length]
+            reader.advance(segment, position, position + len(data) * 9 // 10, then)
             position += len(data) * 9 // 10
     elif kind == "impatient":
         try:
@@ -524,11 +522,10 @@ def test_any_interleaving_reads_right_bytes_within_the_bounds(
 ) -> None:
     async def scenario() -> None:
         config = ReaderConfig(
-            memory_bytes=(12 if with_disk else 10) * MIB,
-            chunk_bytes=MIB,
+            memory_bytes=(14 if with_disk else 10) * MIB,
+            chunk_bytes=2 * MIB,
             max_requests=3,
             max_waiting=12,
-            max_ahead_chunks=3,
         )
         bucket = Watched(9 * MIB, 5 * MIB + 5, 1000)
         disk = None

@@ -538,7 +538,8 @@ class FetchHandler:
             self.failures.fetch_waits(partition, target.fetch_offset)
             return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
-        may_start = len(reads) < MAX_PER_FETCH
+        is_required = self.remote_reads.is_failing if final else not reads
+        may_start = len(reads) < MAX_PER_FETCH and (is_required or self.remote_reads.has_room(max_bytes))
         read = self.remote_reads.get_or_start(
             partition, remote, target.fetch_offset, max_bytes, may_start=may_start
         )

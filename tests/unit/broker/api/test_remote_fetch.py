@@ -64,6 +64,24 @@ def test_a_late_remote_read_is_kept_for_the_next_fetch() -> None:
     scenario(test)
 
 
+def test_uncollected_results_stop_optional_reads_but_not_the_first_read_of_a_fetch() -> None:
+    async def test(broker: Broker, consumer: Consumer) -> None:
+        reads = broker.handler.remote_reads
+        consumer.fetch({0: 1})
+        await settle()
+        consumer.turn(MAX_WAIT_MS / 1000)
+        assert reads.has_room(1 << 20)
+        await broker.remote.answer(bytes(remote_reads.MAX_CACHED_BYTES))
+        assert not reads.has_room(1 << 20)
+        Consumer(broker).fetch({0: 0})
+        await settle()
+        assert len(broker.remote.asked) == 2
+        consumer.fetch({0: 1})
+        assert reads.has_room(1 << 20)
+
+    scenario(test)
+
+
 def test_local_partitions_do_not_wait_for_the_bucket() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1, 1: 0})

@@ -333,7 +333,8 @@ def test_a_bucket_outage_is_not_reported_as_corruption() -> None:
     async def test() -> None:
         store = FaultyStore(MemoryStore())
         log = BucketReader(store, MEMORY_BYTES).log_of(KEYS, await archived(led(), store))
-        store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)] * 2, operations=("get",))
+        # Each read requests a chunk and the tail.
+        store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)] * 4, operations=("get",))
         for _ in range(2):
             with pytest.raises(RemoteUnavailable):
                 await log.read(0, 100)
