@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import CountingStore, RequestCounts
 from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.encryption import Encryption
 from strandline_tiered.long_keys import LongKeyStore
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
@@ -32,11 +33,13 @@ def open_bucket(
     path_style: bool | None = None,
     ca_file: str | None = None,
     credentials_directory: str | None = None,
+    encryption: Encryption | None = None,
     retries: RetryPolicy | None = None,
 ) -> OpenBucket:
     """Open a bucket without sending a request. Close it with `store.close()`. Raises ValueError for an invalid name.
 
-    `region` and `path_style` apply only to S3, and a directory uses only `retries`. See `S3Config` and `CloudConfig`.
+    `region`, `path_style` and `encryption` apply only to S3, and a directory uses only `retries`.
+    See `S3Config` and `CloudConfig`.
     """
     store: ObjectStore
     part_bytes = None
@@ -53,7 +56,7 @@ def open_bucket(
             ca_file=ca_file,
             credentials_directory=credentials_directory,
         )
-        store = LongKeyStore(S3Store(config))
+        store = LongKeyStore(S3Store(config, encryption))
         part_bytes = config.part_bytes
     elif is_bucket_url(bucket):
         from strandline_tiered.cloud_client import CloudConfig

@@ -28,6 +28,7 @@ from typing import Any
 
 from crc32c import crc32c
 
+from strandline_tiered.encryption import Encryption
 from strandline_tiered.object_store import (
     PIECE_BYTES,
     Content,
@@ -69,11 +70,12 @@ _NO_BATCHES = UNKNOWN_HEADER | {"MethodNotAllowed"}
 class S3Store:
     """See `ObjectStore`."""
 
-    def __init__(self, config: S3Config) -> None:
+    def __init__(self, config: S3Config, encryption: Encryption | None = None) -> None:
         self._config = config
+        self._encryption_params = encryption.request_params() if encryption else {}
         self._prefix = f"{config.prefix}/" if config.prefix else ""
         self._client = ClientHolder(config)
-        self._uploader = Uploader(config)
+        self._uploader = Uploader(config, self._encryption_params)
         self._conditional_writes = True
         self._batched_deletes = True
         self._checksum_reads = True
@@ -88,8 +90,9 @@ class S3Store:
         except Rejected as rejected:
             if not is_conditional or rejected.reason != "NotImplemented":
                 raise
-            self._conditional_writes = False
+            # MinIO without a KMS reports the same reason, so only a success shows that the condition was the cause.
             await self._put(key, source, if_absent=False)
+            self._conditional_writes = False
         # Only a checksum in the response shows that the server has checked it. A server may ignore `Content-MD5`.
         return bool(self._uploader.crc_verified)
 
@@ -164,7 +167,14 @@ class S3Store:
         """See `ObjectStore.copy`. A large object is copied in parts to avoid the read timeout."""
         check_key(key)
         async with self._request("copy", source.key) as client:
-            await copy_object(client, self._config, self._full(source.key), source.size, self._full(key))
+            await copy_object(
+                client,
+                self._config,
+                self._full(source.key),
+                source.size,
+                self._full(key),
+                self._encryption_params,
+            )
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
@@ -258,8 +268,9 @@ def _verify(key: str, response: Any, data: bytes, expected: int, *, whole: bool)
 class Uploader:
     """Uploads objects to one bucket, and remembers which checksums the server supports."""
 
-    def __init__(self, config: S3Config) -> None:
+    def __init__(self, config: S3Config, encryption_params: dict[str, str]) -> None:
         self._config = config
+        self._encryption_params = encryption_params
         self.crc_verified: bool | None = None
         """Whether the server checks CRC-32C. None until the first response."""
 
@@ -287,7 +298,12 @@ class Uploader:
             return
         async with _BodyUpload(self, "put", key, source, 0, source.size) as upload:
             response = await client.put_object(
-                Bucket=self._config.bucket, Key=key, Body=upload.body, **upload.checksums, **condition
+                Bucket=self._config.bucket,
+                Key=key,
+                Body=upload.body,
+                **upload.checksums,
+                **condition,
+                **self._encryption_params,
             )
             upload.verify_response(response)
 
@@ -297,7 +313,9 @@ class Uploader:
         params: dict[str, Any] = {"Bucket": self._config.bucket, "Key": key}
         with foreign_errors("start the upload of", key):
             started = await client.create_multipart_upload(
-                **params, **({} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"})
+                **params,
+                **self._encryption_params,
+                **({} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"}),
             )
         params["UploadId"] = started["UploadId"]
         try:
@@ -449,16 +467,18 @@ async def abort_upload(client: S3Client, key: str, params: dict[str, Any]) -> No
         raise
 
 
-async def copy_object(client: S3Client, config: S3Config, source: str, size: int, target: str) -> None:
+async def copy_object(
+    client: S3Client, config: S3Config, source: str, size: int, target: str, encryption_params: dict[str, str]
+) -> None:
     """Copy between two full keys. Raises the errors of `ObjectStore.copy` and untranslated client errors."""
     origin = {"Bucket": config.bucket, "Key": source}
     params: dict[str, Any] = {"Bucket": config.bucket, "Key": target}
     part_bytes = config.part_bytes_for(size)
     if size <= part_bytes:
-        response = await client.copy_object(**params, CopySource=origin)
+        response = await client.copy_object(**params, **encryption_params, CopySource=origin)
         _etag(response.get("CopyObjectResult"), target)
         return
-    started = await client.create_multipart_upload(**params)
+    started = await client.create_multipart_upload(**params, **encryption_params)
     params["UploadId"] = started["UploadId"]
     try:
         parts = await _copy_parts(client, config, params, origin, size, part_bytes)

@@ -28,6 +28,7 @@ from strandline_cluster.model import Authorization
 from strandline_cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_number, suggest
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import Prices
+from strandline_tiered.encryption import ENCRYPTION_TYPES, Encryption
 
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
@@ -120,6 +121,14 @@ class TieringConfig:
         "`tiering_endpoint_url` is set.",
         choices=("auto", "true", "false"),
     )
+    tiering_encryption_type: str | None = key(
+        None,
+        "Server-side encryption to request for each new object in S3. If unset, the bucket's default applies.",
+        choices=ENCRYPTION_TYPES,
+    )
+    tiering_encryption_key_id: str | None = key(
+        None, "ARN, id or alias of the KMS key. If unset, KMS uses the AWS managed key `aws/s3`."
+    )
     tiering_ca_file: str | None = key(
         None,
         "PEM file with the CAs to trust for the bucket's server. If unset, the public CAs are trusted. Reloaded when it "
@@ -202,6 +211,15 @@ class TieringConfig:
         """The parsed `tiering_prices`."""
         return Prices.parse(self.tiering_prices)
 
+    def parse_encryption(self) -> Encryption | None:
+        """Return the encryption to request from the bucket. Raises ValueError."""
+        try:
+            return Encryption.parse(
+                self.tiering_bucket or "", self.tiering_encryption_type, self.tiering_encryption_key_id
+            )
+        except ValueError as error:
+            raise ValueError(f"tiering_encryption_type and tiering_encryption_key_id: {error}") from None
+
     def check_tiering(self) -> None:
         """Raise ValueError if the tiering settings are invalid or conflict."""
         try:
@@ -213,6 +231,7 @@ class TieringConfig:
                 "tiering_disk_throttle_percent: must not be above tiering_disk_refuse_percent="
                 f"{self.tiering_disk_refuse_percent}"
             )
+        self.parse_encryption()
         bucket = self.tiering_bucket
         if bucket is None:
             return

@@ -165,6 +165,7 @@ def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
         path_style=config.path_style,
         ca_file=config.tiering_ca_file,
         credentials_directory=config.tiering_credentials_directory,
+        encryption=config.parse_encryption(),
     )
     return opened.store, opened.counts
 

@@ -915,6 +915,10 @@ spec:
                       fieldPath: .account
                       reason: FieldValueInvalid
                       message: account is required with provider Azure, and is not allowed with other providers
+                    - rule: "!has(self.encryption) || !has(self.provider) || self.provider == 'S3'"
+                      fieldPath: .encryption
+                      reason: FieldValueInvalid
+                      message: encryption needs provider S3; with other providers, set a default key on the bucket
                   properties:
                     provider:
                       description: >-
@@ -960,6 +964,28 @@ spec:
                       type: string
                       minLength: 1
                       maxLength: 64
+                    encryption:
+                      description: >-
+                        Server-side encryption that brokers and restores request for each new object in S3. If unset,
+                        the bucket's default applies. Existing objects keep their key.
+                      type: object
+                      required: [type]
+                      x-kubernetes-validations:
+                        - rule: "!has(self.keyId) || self.type != 'AES256'"
+                          fieldPath: .keyId
+                          reason: FieldValueInvalid
+                          message: AES256 uses no KMS key; remove keyId, or use the type aws:kms
+                      properties:
+                        type:
+                          description: aws:kms for SSE-KMS, aws:kms:dsse for DSSE-KMS, or AES256 for SSE-S3.
+                          type: string
+                          enum: ["aws:kms", "aws:kms:dsse", AES256]
+                          maxLength: 12
+                        keyId:
+                          description: ARN, id or alias of the KMS key. Defaults to the AWS managed key aws/s3.
+                          type: string
+                          pattern: ^[!-~]+$
+                          maxLength: 2048
                     pathStyle:
                       description: >-
                         Whether to use path-style URLs (endpoint/bucket) instead of virtual-hosted URLs

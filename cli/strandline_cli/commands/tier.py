@@ -12,7 +12,7 @@ import click
 
 from strandline_cli.commands import tier_flush, tier_restore
 from strandline_cli.commands.tier_bootstrap import bootstrap
-from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, opened
+from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     JSON,
@@ -171,6 +171,7 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
 
 @tier.command()
 @bucket_options
+@encryption_options
 @click.option(
     "--from",
     "source",

@@ -12,11 +12,12 @@ from functools import partial
 
 import click
 
-from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, opened
+from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
 
 
 @click.command(hidden=True)
 @bucket_options
+@encryption_options
 @click.option("--cluster-name", required=True, metavar="NAME", help="The Cluster, in the pod's namespace.")
 @click.option("--source-credentials-directory", metavar="DIR", help="Credentials for spec.bootstrap.source.")
 @click.option("--source-ca-file", metavar="FILE", help="CA certificates for spec.bootstrap.source.")

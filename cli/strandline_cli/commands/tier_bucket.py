@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +15,7 @@ from strandline_cli.dev.bucket import given_bucket, recorded_bucket
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
 from strandline_tiered.bucket_location import BucketLocation
 from strandline_tiered.bucket_url import URL_FORMS
+from strandline_tiered.encryption import ENCRYPTION_TYPES, Encryption
 
 if TYPE_CHECKING:
     from strandline_tiered.object_store import ObjectStore
@@ -33,6 +34,7 @@ class BucketChoice:
     path_style: str = "auto"
     ca_file: str | None = None
     credentials_directory: str | None = None
+    encryption: Encryption | None = None
 
     @property
     def location(self) -> BucketLocation:
@@ -116,6 +118,34 @@ def bucket_options(command: Command) -> Command:
     return wrapped
 
 
+def encryption_options(command: Command) -> Command:
+    """Add the options of a command that writes to the bucket. Place this decorator below `bucket_options`."""
+
+    @click.option(
+        "--encryption-type",
+        envvar="STRANDLINE_TIERING_ENCRYPTION_TYPE",
+        metavar="TYPE",
+        help=f"Server-side encryption of new objects in S3: {', '.join(ENCRYPTION_TYPES)}; default: that of the bucket.",
+    )
+    @click.option(
+        "--encryption-key-id",
+        envvar="STRANDLINE_TIERING_ENCRYPTION_KEY_ID",
+        metavar="KEY",
+        help="ARN, id or alias of the KMS key for new objects.",
+    )
+    @functools.wraps(command)
+    def wrapped(
+        *, choice: BucketChoice, encryption_type: str | None, encryption_key_id: str | None, **others: Any
+    ) -> Any:
+        try:
+            encryption = Encryption.parse(choice.location.name, encryption_type, encryption_key_id)
+        except ValueError as error:
+            raise click.UsageError(f"--encryption-type and --encryption-key-id: {error}") from error
+        return command(choice=replace(choice, encryption=encryption), **others)
+
+    return wrapped
+
+
 @contextlib.asynccontextmanager
 async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
     """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
@@ -133,6 +163,7 @@ async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
             path_style={"true": True, "false": False}.get(choice.path_style),
             ca_file=choice.ca_file,
             credentials_directory=choice.credentials_directory,
+            encryption=choice.encryption,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from error

@@ -355,6 +355,8 @@ def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
         ("--path-style", bucket.path_style if bucket.path_style != "auto" else None),
         ("--ca-file", bucket.ca_file),
         ("--credentials-directory", bucket.credentials_directory),
+        ("--encryption-type", bucket.encryption.type if bucket.encryption else None),
+        ("--encryption-key-id", bucket.encryption.key_id if bucket.encryption else None),
         ("--from", options.source),
         *(("--topic", name) for name in sorted(choice.topics)),
         *(("--leave-out", name) for name in sorted(choice.left_out)),

@@ -174,12 +174,17 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
     return BrokerProcess(broker_id, command, options.data_dir, environment, address)
 
 
-def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
-    """Return the arguments of `open_bucket` that brokers get from `--config` or the environment."""
+def given_setting(assignments: tuple[str, ...], name: str) -> str | None:
+    """Return the value that brokers get from `--config` or the environment, or None if neither has one."""
     pairs = (assignment.partition("=") for assignment in assignments)
     given = {normalize_key(key): value.strip() for key, _, value in pairs}
+    return given.get(name) or os.environ.get(f"STRANDLINE_{name.upper()}") or None
+
+
+def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
+    """Return the arguments of `open_bucket` with which brokers reach the bucket."""
     access: dict[str, Any] = {
-        name: given.get(f"tiering_{name}") or os.environ.get(f"STRANDLINE_TIERING_{name.upper()}") or None
+        name: given_setting(assignments, f"tiering_{name}")
         for name in ("region", "ca_file", "credentials_directory", "path_style")
     }
     return access | {"path_style": {"true": True, "false": False}.get(str(access["path_style"]).lower())}

@@ -7,12 +7,13 @@ from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-from strandline_cli.dev.processes import DevOptions, bucket_access, normalize_key
+from strandline_cli.dev.processes import DevOptions, bucket_access, given_setting, normalize_key
 from strandline_cli.restore.runner import Platform, open_source, run_restore
 from strandline_cli.restore.source import StalledError
 from strandline_cli.store.layout import LayoutError
 from strandline_cluster.store import ClusterStore
 from strandline_tiered.bucket_location import DIRECTORY_SCHEME
+from strandline_tiered.encryption import Encryption
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.open_store import open_bucket
 
@@ -38,8 +39,19 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
         normalize_key(key): value.strip()
         for key, _, value in (one.partition("=") for one in options.assignments)
     }
+    try:
+        encryption = Encryption.parse(
+            options.bucket,
+            given_setting(options.assignments, "tiering_encryption_type"),
+            given_setting(options.assignments, "tiering_encryption_key_id"),
+        )
+    except ValueError as error:
+        raise LayoutError(f"tiering_encryption_type and tiering_encryption_key_id: {error}") from error
     bucket = open_bucket(
-        options.bucket.removeprefix(DIRECTORY_SCHEME), endpoint_url=options.endpoint_url, **access
+        options.bucket.removeprefix(DIRECTORY_SCHEME),
+        endpoint_url=options.endpoint_url,
+        encryption=encryption,
+        **access,
     ).store
     platform = Platform(
         store,

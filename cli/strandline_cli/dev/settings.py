@@ -17,6 +17,8 @@ _EFFECTS = {
     "offsets_retention_minutes": "committed offsets expire after the default time",
     "tiering_region": "the bucket's region comes from the AWS environment",
     "tiering_path_style": "the bucket is addressed in the default style",
+    "tiering_encryption_type": "new objects get the bucket's default encryption",
+    "tiering_encryption_key_id": "new objects are not encrypted with that KMS key",
     "tiering_ca_file": "the bucket's certificate must come from a public CA",
     "tiering_credentials_directory": "the bucket's credentials come from the AWS environment",
 }

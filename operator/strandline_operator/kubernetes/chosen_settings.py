@@ -24,6 +24,8 @@ CLUSTER_FIELDS: Final = {
     "tiering_bucket": "spec.tiering",
     "tiering_endpoint_url": "spec.tiering",
     "tiering_region": "spec.tiering",
+    "tiering_encryption_type": "spec.tiering",
+    "tiering_encryption_key_id": "spec.tiering",
     "tiering_path_style": "spec.tiering",
 }
 """Settings that have a dedicated Cluster field."""

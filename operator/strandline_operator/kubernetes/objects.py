@@ -189,6 +189,11 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
             settings[key] = tiering[name]
     if tiering.get("pathStyle") is not None:
         settings["tiering_path_style"] = "true" if tiering["pathStyle"] else "false"
+    # An older image rejects these settings and stalls the rollout, instead of writing objects without the key.
+    if encryption := tiering.get("encryption"):
+        settings["tiering_encryption_type"] = encryption["type"]
+        if "keyId" in encryption:
+            settings["tiering_encryption_key_id"] = encryption["keyId"]
     if tiering.get("credentialsSecret") and _reads_key_files(blueprint):
         settings["tiering_credentials_directory"] = BUCKET_KEYS_DIRECTORY
     if tiering.get("caBundle"):

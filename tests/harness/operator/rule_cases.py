@@ -269,6 +269,18 @@ CASES = [
     Case("the default provider", CLUSTER, lambda c: c["spec"]["tiering"].update(provider="S3"), None, True),
     Case("Azure later", PLAIN, lambda c: c["spec"].update(tiering=_AZURE["spec"]["tiering"]), None, True),
     Case("Azure without an account", _AZURE, lambda c: c["spec"]["tiering"].pop("account"), "account is required"),
+    Case(
+        "encryption for Azure",
+        _AZURE,
+        lambda c: c["spec"]["tiering"].update(encryption={"type": "aws:kms"}),
+        "encryption needs provider S3",
+    ),
+    Case(
+        "a KMS key for SSE-S3",
+        _AZURE,
+        lambda c: c["spec"].update(tiering={"bucket": "records", "encryption": {"type": "AES256", "keyId": "k"}}),
+        "AES256 uses no KMS key",
+    ),
     Case("an account for S3", _AZURE, lambda c: c["spec"]["tiering"].pop("provider"), "account is required"),
     Case("another account", _AZURE, lambda c: c["spec"]["tiering"].update(account="other"), "account is immutable", True),
     Case(

@@ -20,6 +20,8 @@ from urllib.parse import urlsplit
 class Harm(Enum):
     SLOW_DOWN = auto()  # 503 SlowDown with Retry-After: 0, nothing forwarded
     SERVER_ERROR = auto()  # 500 InternalError, nothing forwarded
+    DENIED = auto()  # 403 AccessDenied, as from a bucket policy, nothing forwarded
+    NOT_IMPLEMENTED = auto()  # 501 NotImplemented, nothing forwarded
     GARBAGE = auto()  # the response is not HTTP
     RESET_BEFORE = auto()  # reset before the request was read
     RESET_IN_BODY = auto()  # a reset truncates the response body
@@ -30,6 +32,14 @@ class Harm(Enum):
     LOST_ANSWER = auto()  # forwarded, then the response is discarded and the connection reset
     TWICE = auto()  # forwarded twice, and the second response is returned
     LATE = auto()  # reset at once, forwarded when `land` is called
+
+
+_ERRORS = {
+    Harm.SLOW_DOWN: ("503 Slow Down", "SlowDown"),
+    Harm.SERVER_ERROR: ("500 Error", "InternalError"),
+    Harm.DENIED: ("403 Forbidden", "AccessDenied"),
+    Harm.NOT_IMPLEMENTED: ("501 Not Implemented", "NotImplemented"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +108,8 @@ class S3FaultProxy:
         await self._harm(harm, request, writer)
 
     async def _harm(self, harm: Harm, request: Request, writer: asyncio.StreamWriter) -> None:
-        if harm in (Harm.SLOW_DOWN, Harm.SERVER_ERROR):
-            status, code = (
-                ("503 Slow Down", "SlowDown") if harm is Harm.SLOW_DOWN else ("500 Error", "InternalError")
-            )
+        if harm in _ERRORS:
+            status, code = _ERRORS[harm]
             body = f"<Error><Code>{code}</Code><Message>Reduce your request rate</Message></Error>".encode()
             writer.write(
                 f"HTTP/1.1 {status}\r\nRetry-After: 0\r\nContent-Type: application/xml\r\n"

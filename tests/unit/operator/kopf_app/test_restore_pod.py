@@ -61,6 +61,18 @@ def test_brokers_start_after_the_restore_and_without_its_permissions():
     asyncio.run(test())
 
 
+def test_the_restore_writes_with_the_key_of_the_new_cluster():
+    async def test():
+        tiering = {**TIERING, "encryption": {"type": "aws:kms", "keyId": "alias/new"}}
+        async with bench(tiering=tiering, bootstrap={"fromBucket": "Required", "source": SOURCE}) as b:
+            await b.until(lambda: RESTORE in b.api.objects)
+            (container,) = b.api.objects[RESTORE]["spec"]["template"]["spec"]["containers"]
+            assert {"name": "STRANDLINE_TIERING_ENCRYPTION_TYPE", "value": "aws:kms"} in container["env"]
+            assert {"name": "STRANDLINE_TIERING_ENCRYPTION_KEY_ID", "value": "alias/new"} in container["env"]
+
+    asyncio.run(test())
+
+
 def test_volumes_without_state_stall_the_restore():
     async def test():
         async with bench(tiering=TIERING, bootstrap={"fromBucket": "IfPresent"}) as b:
