@@ -49,8 +49,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A User is a client identity in a Cluster. The operator generates its password and stores it, with the client
-            settings, in a Secret of the same name. Deleting the User closes its connections.
+            A User is a client identity in a Cluster. The operator stores its generated or supplied password, with the
+            client settings, in a Secret of the same name. Deleting the User closes its connections.
           type: object
           required: [spec]
           properties:
@@ -146,13 +146,47 @@ spec:
                   description: How clients authenticate as this user.
                   type: object
                   required: [type]
+                  x-kubernetes-validations:
+                    - rule: self.type == 'scram-sha-512' || !has(self.password)
+                      reason: FieldValueInvalid
+                      message: password applies only to type scram-sha-512; remove it, or change the type
                   properties:
                     type:
                       description: >-
-                        scram-sha-512: a generated password. tls: a certificate signed by your CA. oauth: a token, such
+                        scram-sha-512: a password. tls: a certificate signed by your CA. oauth: a token, such
                         as a ServiceAccount token. With tls and oauth, the operator generates no credentials.
                       type: string
                       enum: [scram-sha-512, tls, oauth]
+                    password:
+                      description: An existing password, as in Strimzi's KafkaUser. If unset, the operator generates one.
+                      type: object
+                      required: [valueFrom]
+                      properties:
+                        valueFrom:
+                          description: Where the password is stored.
+                          type: object
+                          required: [secretKeyRef]
+                          properties:
+                            secretKeyRef:
+                              description: >-
+                                A Secret in the User's namespace with the label strandline.io/password-source=true. Removing
+                                the Secret, the label or the key revokes the password.
+                              type: object
+                              required: [name, key]
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  type: string
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                key:
+                                  description: Key of the password in the Secret. Line breaks at the end of the value are ignored.
+                                  type: string
+                                  maxLength: 253
+                                  pattern: ^[-._a-zA-Z0-9]+$
+                                optional:
+                                  description: Has no effect. The User always waits for the Secret.
+                                  type: boolean
                 authorization:
                   description: >-
                     The user's ACLs, which are enforced if the Cluster has spec.authorization. Same structure as in

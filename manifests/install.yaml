@@ -640,8 +640,8 @@ spec:
                     - rule: has(self.className) == has(oldSelf.className)
                       reason: FieldValueInvalid
                       message: >-
-                        className cannot be added or removed later, because existing volumes keep their class; create a
-                        new cluster with the other class
+                        className cannot be added or removed later, because existing volumes keep their class; follow
+                        docs/guides/storage-class.md to replace the volumes
                   properties:
                     size:
                       description: >-
@@ -654,7 +654,7 @@ spec:
                       x-kubernetes-validations:
                         - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
                           reason: FieldValueInvalid
-                          message: a volume cannot shrink; keep the size, or create a new cluster with smaller volumes
+                          message: a volume cannot shrink; keep the size, or follow docs/guides/storage-class.md to replace the volumes
                     className:
                       description: StorageClass of the volumes; unset means the default class. Immutable.
                       type: string
@@ -663,7 +663,9 @@ spec:
                       x-kubernetes-validations:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
-                          message: className is immutable, because existing volumes keep their class
+                          message: >-
+                            className is immutable, because existing volumes keep their class; follow
+                            docs/guides/storage-class.md to replace the volumes
                 listeners:
                   description: >-
                     Client listeners. The default is one plaintext listener named PLAIN on port 9092, reachable inside
@@ -697,6 +699,11 @@ spec:
                       - rule: "!has(self.authentication) || self.authentication.type != 'tls' || has(self.tls)"
                         reason: FieldValueInvalid
                         message: authentication by tls needs an encrypted listener; add tls.secretName
+                      - rule: >-
+                          has(self.tls) || !has(self.authentication) || !has(self.authentication.additionalMechanisms) ||
+                          !('PLAIN' in self.authentication.additionalMechanisms)
+                        reason: FieldValueInvalid
+                        message: PLAIN sends the password itself, so it needs an encrypted listener; add tls.secretName
                       - rule: "!has(self.authentication) || self.authentication.type != 'oauth' || has(self.tls)"
                         reason: FieldValueInvalid
                         message: >-
@@ -907,6 +914,9 @@ spec:
                           - rule: self.type == 'tls' || !has(self.clientCa)
                             reason: FieldValueInvalid
                             message: clientCa applies only to type tls; remove it, or change the type
+                          - rule: self.type == 'scram-sha-512' || !has(self.additionalMechanisms)
+                            reason: FieldValueInvalid
+                            message: additionalMechanisms applies only to type scram-sha-512; remove it, or change the type
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
                             message: issuer applies only to type oauth; remove it, or change the type
@@ -921,6 +931,17 @@ spec:
                               ServiceAccount tokens.
                             type: string
                             enum: [none, scram-sha-512, tls, oauth]
+                          additionalMechanisms:
+                            description: >-
+                              SASL mechanisms that type scram-sha-512 also accepts, with the same passwords. PLAIN needs
+                              tls. A change restarts the brokers.
+                            type: array
+                            maxItems: 2
+                            x-kubernetes-list-type: set
+                            items:
+                              type: string
+                              maxLength: 13
+                              enum: [PLAIN, SCRAM-SHA-256]
                           issuer:
                             description: >-
                               Issuer of the tokens for type oauth, exactly as in its discovery document. Defaults to
@@ -1063,15 +1084,15 @@ spec:
                       fieldPath: .prefix
                       reason: FieldValueInvalid
                       message: >-
-                        prefix is immutable, because records are already stored under the old one; restore into a new
-                        cluster instead
+                        prefix is immutable, because records are already stored under the old one; follow
+                        "Move a bucket" in docs/guides/tiering.md
                     - rule: >-
                         (has(self.provider) ? self.provider : 'S3') == (has(oldSelf.provider) ? oldSelf.provider : 'S3')
                       fieldPath: .provider
                       reason: FieldValueInvalid
                       message: >-
-                        provider is immutable, because records are already stored with the old one; restore into a new
-                        cluster instead
+                        provider is immutable, because records are already stored with the old one; follow
+                        "Move a bucket" in docs/guides/tiering.md
                     - rule: has(self.account) == (has(self.provider) && self.provider == 'Azure')
                       fieldPath: .account
                       reason: FieldValueInvalid
@@ -1097,8 +1118,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            account is immutable, because records are already stored in the old one; restore into a new
-                            cluster instead
+                            account is immutable, because records are already stored in the old one; follow
+                            "Move a bucket" in docs/guides/tiering.md
                     bucket:
                       description: Name of the bucket or Azure container. Immutable.
                       type: string
@@ -1108,8 +1129,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            bucket is immutable, because records are already stored in the old one; restore into a new
-                            cluster instead
+                            bucket is immutable, because records are already stored in the old one; follow
+                            "Move a bucket" in docs/guides/tiering.md
                     prefix:
                       description: Prefix of all keys, without a slash at either end. Immutable.
                       type: string
@@ -4823,8 +4844,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A User is a client identity in a Cluster. The operator generates its password and stores it, with the client
-            settings, in a Secret of the same name. Deleting the User closes its connections.
+            A User is a client identity in a Cluster. The operator stores its generated or supplied password, with the
+            client settings, in a Secret of the same name. Deleting the User closes its connections.
           type: object
           required: [spec]
           properties:
@@ -4920,13 +4941,47 @@ spec:
                   description: How clients authenticate as this user.
                   type: object
                   required: [type]
+                  x-kubernetes-validations:
+                    - rule: self.type == 'scram-sha-512' || !has(self.password)
+                      reason: FieldValueInvalid
+                      message: password applies only to type scram-sha-512; remove it, or change the type
                   properties:
                     type:
                       description: >-
-                        scram-sha-512: a generated password. tls: a certificate signed by your CA. oauth: a token, such
+                        scram-sha-512: a password. tls: a certificate signed by your CA. oauth: a token, such
                         as a ServiceAccount token. With tls and oauth, the operator generates no credentials.
                       type: string
                       enum: [scram-sha-512, tls, oauth]
+                    password:
+                      description: An existing password, as in Strimzi's KafkaUser. If unset, the operator generates one.
+                      type: object
+                      required: [valueFrom]
+                      properties:
+                        valueFrom:
+                          description: Where the password is stored.
+                          type: object
+                          required: [secretKeyRef]
+                          properties:
+                            secretKeyRef:
+                              description: >-
+                                A Secret in the User's namespace with the label strandline.io/password-source=true. Removing
+                                the Secret, the label or the key revokes the password.
+                              type: object
+                              required: [name, key]
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  type: string
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                key:
+                                  description: Key of the password in the Secret. Line breaks at the end of the value are ignored.
+                                  type: string
+                                  maxLength: 253
+                                  pattern: ^[-._a-zA-Z0-9]+$
+                                optional:
+                                  description: Has no effect. The User always waits for the Secret.
+                                  type: boolean
                 authorization:
                   description: >-
                     The user's ACLs, which are enforced if the Cluster has spec.authorization. Same structure as in

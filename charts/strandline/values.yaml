@@ -55,7 +55,8 @@ brokers:
   # spec.networkPolicy controls the other ports.
   networkPolicy: true
   # Allow password authentication (scram-sha-512). This permits the operator to read and update Secrets. It does so for
-  # its own Secrets, and reads a listener's CA certificate for Users. If false, the operator can only create Secrets.
+  # its own Secrets, and reads a listener's CA certificate and labelled password sources for Users.
+  # If false, the operator can only create Secrets.
   passwords: true
   # Allow listeners of type TLSRoute. This permits the operator to manage TLSRoutes, so users who may edit a Cluster can
   # claim host names on every Gateway that accepts routes from their namespace.

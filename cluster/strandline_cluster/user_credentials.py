@@ -129,6 +129,12 @@ def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
     return found
 
 
+def free_bytes(entries: Mapping[str, UserEntry]) -> int:
+    """Return the room that these entries leave for new users. It is negative if they use the reserve."""
+    salt_bytes = len(SALT_SECRET) + len(base64.b64encode(bytes(_SECRET_BYTES)))
+    return MAX_BYTES - salt_bytes - sum(len(key) + len(entry.encode()) for key, entry in entries.items())
+
+
 async def read_credentials(store: ClusterStore, cluster: str) -> dict[str, str]:
     """Return the Secret's `data`, or an empty dict if the Secret does not exist. Raises Unavailable."""
     try:

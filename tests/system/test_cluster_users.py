@@ -114,3 +114,25 @@ def test_the_users_file_works_alongside_cluster_users(
             assert await client.closed()
 
     run_on_real_time(scenario())
+
+
+def test_300_plain_clients_that_reconnect_together_all_authenticate(tmp_path: Path) -> None:
+    """A client may be disconnected and retry. It must get no authentication error, which is fatal for Java clients."""
+
+    async def scenario() -> None:
+        async with cluster(tmp_path, 1) as made, running(made, **SETTINGS) as broker:
+            await alter(broker, new_password("alice", "secret"))
+            await logged_in(made, broker, "alice", "secret")
+
+            async def reconnect() -> Client | None:
+                backoff_s = 0.05  # Kafka's reconnect.backoff.ms, which doubles up to one second
+                while True:
+                    with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+                        return await login(made, broker, "alice", "secret")
+                    await asyncio.sleep(backoff_s)
+                    backoff_s = min(2 * backoff_s, 1.0)
+
+            async with asyncio.timeout(HANG_TIMEOUT_S):
+                assert None not in await asyncio.gather(*(reconnect() for _ in range(300)))
+
+    run_on_real_time(scenario())

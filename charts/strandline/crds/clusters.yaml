@@ -479,8 +479,8 @@ spec:
                     - rule: has(self.className) == has(oldSelf.className)
                       reason: FieldValueInvalid
                       message: >-
-                        className cannot be added or removed later, because existing volumes keep their class; create a
-                        new cluster with the other class
+                        className cannot be added or removed later, because existing volumes keep their class; follow
+                        docs/guides/storage-class.md to replace the volumes
                   properties:
                     size:
                       description: >-
@@ -493,7 +493,7 @@ spec:
                       x-kubernetes-validations:
                         - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
                           reason: FieldValueInvalid
-                          message: a volume cannot shrink; keep the size, or create a new cluster with smaller volumes
+                          message: a volume cannot shrink; keep the size, or follow docs/guides/storage-class.md to replace the volumes
                     className:
                       description: StorageClass of the volumes; unset means the default class. Immutable.
                       type: string
@@ -502,7 +502,9 @@ spec:
                       x-kubernetes-validations:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
-                          message: className is immutable, because existing volumes keep their class
+                          message: >-
+                            className is immutable, because existing volumes keep their class; follow
+                            docs/guides/storage-class.md to replace the volumes
                 listeners:
                   description: >-
                     Client listeners. The default is one plaintext listener named PLAIN on port 9092, reachable inside
@@ -536,6 +538,11 @@ spec:
                       - rule: "!has(self.authentication) || self.authentication.type != 'tls' || has(self.tls)"
                         reason: FieldValueInvalid
                         message: authentication by tls needs an encrypted listener; add tls.secretName
+                      - rule: >-
+                          has(self.tls) || !has(self.authentication) || !has(self.authentication.additionalMechanisms) ||
+                          !('PLAIN' in self.authentication.additionalMechanisms)
+                        reason: FieldValueInvalid
+                        message: PLAIN sends the password itself, so it needs an encrypted listener; add tls.secretName
                       - rule: "!has(self.authentication) || self.authentication.type != 'oauth' || has(self.tls)"
                         reason: FieldValueInvalid
                         message: >-
@@ -746,6 +753,9 @@ spec:
                           - rule: self.type == 'tls' || !has(self.clientCa)
                             reason: FieldValueInvalid
                             message: clientCa applies only to type tls; remove it, or change the type
+                          - rule: self.type == 'scram-sha-512' || !has(self.additionalMechanisms)
+                            reason: FieldValueInvalid
+                            message: additionalMechanisms applies only to type scram-sha-512; remove it, or change the type
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
                             message: issuer applies only to type oauth; remove it, or change the type
@@ -760,6 +770,17 @@ spec:
                               ServiceAccount tokens.
                             type: string
                             enum: [none, scram-sha-512, tls, oauth]
+                          additionalMechanisms:
+                            description: >-
+                              SASL mechanisms that type scram-sha-512 also accepts, with the same passwords. PLAIN needs
+                              tls. A change restarts the brokers.
+                            type: array
+                            maxItems: 2
+                            x-kubernetes-list-type: set
+                            items:
+                              type: string
+                              maxLength: 13
+                              enum: [PLAIN, SCRAM-SHA-256]
                           issuer:
                             description: >-
                               Issuer of the tokens for type oauth, exactly as in its discovery document. Defaults to
@@ -902,15 +923,15 @@ spec:
                       fieldPath: .prefix
                       reason: FieldValueInvalid
                       message: >-
-                        prefix is immutable, because records are already stored under the old one; restore into a new
-                        cluster instead
+                        prefix is immutable, because records are already stored under the old one; follow
+                        "Move a bucket" in docs/guides/tiering.md
                     - rule: >-
                         (has(self.provider) ? self.provider : 'S3') == (has(oldSelf.provider) ? oldSelf.provider : 'S3')
                       fieldPath: .provider
                       reason: FieldValueInvalid
                       message: >-
-                        provider is immutable, because records are already stored with the old one; restore into a new
-                        cluster instead
+                        provider is immutable, because records are already stored with the old one; follow
+                        "Move a bucket" in docs/guides/tiering.md
                     - rule: has(self.account) == (has(self.provider) && self.provider == 'Azure')
                       fieldPath: .account
                       reason: FieldValueInvalid
@@ -936,8 +957,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            account is immutable, because records are already stored in the old one; restore into a new
-                            cluster instead
+                            account is immutable, because records are already stored in the old one; follow
+                            "Move a bucket" in docs/guides/tiering.md
                     bucket:
                       description: Name of the bucket or Azure container. Immutable.
                       type: string
@@ -947,8 +968,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            bucket is immutable, because records are already stored in the old one; restore into a new
-                            cluster instead
+                            bucket is immutable, because records are already stored in the old one; follow
+                            "Move a bucket" in docs/guides/tiering.md
                     prefix:
                       description: Prefix of all keys, without a slash at either end. Immutable.
                       type: string

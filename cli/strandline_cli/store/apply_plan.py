@@ -201,6 +201,8 @@ class ApplyPlanner:
             for obj in (change.old, change.new)
         )
         yield from ambiguous_settings(dict(sorted(after.items() - before.items())))
+        if change.new["kind"] == USER and "password" in change.new["spec"].get("authentication", {}):
+            yield "a local cluster has no Secrets, so it ignores authentication.password and generates a password"
         if change.new["kind"] == TOPIC and self._future_cluster is not None:
             replicas, brokers = change.new["spec"].get("replicas", 1), self._future_cluster.replicas
             if replicas > brokers:

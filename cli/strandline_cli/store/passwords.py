@@ -25,6 +25,7 @@ class FolderPasswords:
     """See `controller.user_passwords.Passwords`."""
 
     advice = "start strandline dev with --listener SASL_PLAINTEXT://127.0.0.1:9192, for example"
+    secret_reader = None
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

@@ -3,9 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
+from strandline_cluster.model.names import is_object_name
 from strandline_cluster.model.objects import DeclaredObject, Object, ObjectMeta
+
+
+class SecretKey(NamedTuple):
+    """One value of a Secret in the User's namespace."""
+
+    name: str
+    key: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +22,7 @@ class User(DeclaredObject):
 
     `authentication` is the authentication type. `acls` and `quotas` have the same shape as in the manifest.
     `cluster_namespace` is the Cluster's namespace, and is empty in a store without namespaces.
+    `password_source` is None if the operator generates the password.
     """
 
     cluster: str
@@ -24,6 +33,7 @@ class User(DeclaredObject):
     quotas: dict[str, Any]
     status: dict[str, Any]
     access: str = ""
+    password_source: SecretKey | None = None
 
     @property
     def has_password(self) -> bool:
@@ -48,5 +58,15 @@ class User(DeclaredObject):
             acls=tuple((spec.get("authorization") or {}).get("acls") or ()),
             quotas=dict(spec.get("quotas") or {}),
             access=spec.get("access") or "",
+            password_source=_password_source(authentication),
             status=obj.get("status") or {},
         )
+
+
+def _password_source(authentication: Object) -> SecretKey | None:
+    if "password" not in authentication:
+        return None
+    reference = authentication["password"]["valueFrom"]["secretKeyRef"]
+    if not is_object_name(reference["name"]):  # The name becomes part of a request's path.
+        raise ValueError("secretKeyRef.name is not the name of a Secret")
+    return SecretKey(reference["name"], reference["key"])

@@ -3,15 +3,23 @@
 The operator generates a password once and stores it where the User's owner can read it (`Passwords`). A credential records
 the version of the password that it was derived from, so the operator reads a password only after it changed. The owner may
 replace the password, or delete it to get a new one.
+
+A User may instead name a *source*: a Secret that supplies the password, and that the operator never changes. The User's own
+Secret is then a *copy*, with the client settings. The credential follows the source even if the copy cannot be written.
+
+    the source is                                   the credential
+    missing or unlabelled, or lacks the key         is revoked, and the password is removed from the copy
+    unreadable, or changed to an invalid value      stays
 """
 
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import hashlib
+import logging
 import secrets
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from strandline_broker.security.users import (
@@ -22,13 +30,18 @@ from strandline_broker.security.users import (
     derive,
 )
 from strandline_cluster.model import User
-from strandline_cluster.reasons import Reason
+from strandline_cluster.model.user import SecretKey
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import StoreError
 from strandline_cluster.user_credentials import UserEntry
 from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
 
+logger = logging.getLogger(__name__)
+
 CA_KEY: Final = "ca.crt"
+KEYS_WITH_PASSWORD: Final = ("password", "sasl.jaas.config", "client.properties")
+LABEL_PASSWORD_SOURCE: Final = "strandline.io/password-source"  # noqa: S105 - the name of a label
 _MECHANISM: Final = ScramMechanism.SHA_512
 # 190 bits, in letters that need no quotes anywhere.
 _PASSWORD_CHARACTERS: Final = 32
@@ -39,7 +52,8 @@ class Connection(NamedTuple):
     """How clients with a password reach the brokers; `bootstrap` is empty while there is no address.
 
     `tls_secret` names the listener's certificate. `ca_certificate` is the PEM text that verifies it, if that is known.
-    `ca_error` is set if the Secret could not be read.
+    `ca_error` is set if the Secret could not be read. `offers_sha_256` is set if any listener offers SCRAM-SHA-256.
+    `reserved_secrets` are the names of the Cluster's own Secrets, which need not exist yet.
     """
 
     bootstrap: str
@@ -47,6 +61,8 @@ class Connection(NamedTuple):
     tls_secret: str = ""
     ca_certificate: str = ""
     ca_error: StoreError | None = None
+    offers_sha_256: bool = False
+    reserved_secrets: frozenset[str] = frozenset()
 
 
 class StoredPassword(NamedTuple):
@@ -60,12 +76,34 @@ class ForeignSecretError(Exception):
     """The Secret for the password belongs to another owner. The message says what to do."""
 
 
+@dataclass(frozen=True, slots=True)
+class Source:
+    """One version of a source. `password` is empty if only the metadata was read, or if the key is missing."""
+
+    uid: str
+    resource_version: str
+    password: str = field(default="", repr=False)
+
+
+class SecretReader(Protocol):
+    """Reads Secrets that do not belong to a User. All methods raise StoreError."""
+
+    async def source(self, namespace: str, reference: SecretKey, *, with_password: bool) -> Source | None:
+        """Return a source, or None if the Secret is missing, is being deleted or lacks `LABEL_PASSWORD_SOURCE`."""
+        ...
+
+
 class Passwords(Protocol):
     """Stores passwords where their owners can read them. All methods raise StoreError."""
 
     @property
     def advice(self) -> str:
         """Advice on adding a listener that authenticates with passwords."""
+        ...
+
+    @property
+    def secret_reader(self) -> SecretReader | None:
+        """None on a platform without Secrets, where every password is generated."""
         ...
 
     def place(self, user: User) -> str:
@@ -132,17 +170,29 @@ class Login(NamedTuple):
     problem: Problem | None = None
 
 
+def password_location(passwords: Passwords, user: User) -> str:
+    """Return where the password and the client settings are, for the User's status."""
+    source, place = user.password_source, passwords.place(user)
+    if source is None or passwords.secret_reader is None:
+        return f"the password is in {place}"
+    if source.name == user.name:
+        return f"the password is from {place}; no client settings are written, because it has the User's name"
+    return f"the password is from Secret {source.name}, and the client settings are in {place}"
+
+
 async def sync_password(
     passwords: Passwords, user: User, connection: Connection, current: UserEntry | None
 ) -> Login:
-    """Generate the User's password if it has none, and return the credential for it. Never raises because of a store.
+    """Return the credential for the User's supplied or generated password. Never raises because of a store.
 
     `current` stays valid while the password is unreadable or invalid. It is revoked once the password is known to be gone,
     even if no new password can be stored, because deleting a password is the way to replace a leaked one.
     """
+    if user.password_source is not None and passwords.secret_reader is not None:
+        return await _SuppliedPassword(passwords, user, connection, current).sync()
     place = passwords.place(user)
     try:
-        stored = await passwords.metadata_of(user)
+        stored = await _own_secret(passwords, user, connection)
         if stored is None:
             current = None
         if connection.ca_error is not None:  # a write now would remove the CA that clients use
@@ -164,21 +214,198 @@ async def _credential(
     stored: StoredPassword | None,
     current: UserEntry | None,
 ) -> UserEntry:
-    settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
-    if connection.ca_certificate:
-        settings += f" {hashlib.sha256(connection.ca_certificate.encode()).hexdigest()[:16]}"
-    if stored is not None and current is not None and stored == (password_version(current), settings):
-        return dataclasses.replace(current, source=credential_source(user, stored.version))
+    settings = _settings_id(user, connection)
+    if stored is None or current is None or stored != (password_version(current), settings):
+        current = None
+    elif _has_all_keys(current, connection):
+        return await _derive(user, connection, stored.version, "", current)
     password = await passwords.read(user) if stored is not None else ""
     if password:
         check_password(password)
     if stored is None or not password or stored.settings != settings:
         password = password or "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
+        current = None
         stored = await passwords.write(
             user, client_settings(user.username, password, connection), settings, stored
         )
-    salt = secrets.token_bytes(SALT_BYTES)
-    derived = await asyncio.to_thread(derive, _MECHANISM, password, salt, DEFAULT_ITERATIONS)
-    return UserEntry(
-        user.username, {str(_MECHANISM): derived.to_mapping()}, credential_source(user, stored.version)
-    )
+    return await _derive(user, connection, stored.version, password, current)
+
+
+async def _own_secret(passwords: Passwords, user: User, connection: Connection) -> StoredPassword | None:
+    """Return the metadata of the User's Secret, or None if it may be created. Raises ForeignSecretError."""
+    stored = await passwords.metadata_of(user)
+    # The User would own whatever is applied under this name later, and Kubernetes would delete it with the User.
+    is_reserved = user.meta.namespace == user.cluster_namespace and user.name in connection.reserved_secrets
+    if stored is None and is_reserved:
+        raise ForeignSecretError(f"the Cluster needs the name of Secret {user.name}; rename the User")
+    return stored
+
+
+def _settings_id(user: User, connection: Connection) -> str:
+    settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
+    return f"{settings} {_digest(connection.ca_certificate)}" if connection.ca_certificate else settings
+
+
+def _digest(*parts: str) -> str:
+    return hashlib.sha256(" ".join(parts).encode()).hexdigest()[:16]
+
+
+def _mechanisms(connection: Connection) -> tuple[ScramMechanism, ...]:
+    """Return the mechanisms that need keys. Brokers check PLAIN against any of them."""
+    return (_MECHANISM, ScramMechanism.SHA_256) if connection.offers_sha_256 else (_MECHANISM,)
+
+
+def _has_all_keys(credential: UserEntry, connection: Connection) -> bool:
+    return all(mechanism in credential.credentials for mechanism in _mechanisms(connection))
+
+
+async def _derive(
+    user: User, connection: Connection, version: str, password: str, reusable: UserEntry | None
+) -> UserEntry:
+    """Return a credential. `reusable` is for the same password, which is needed only for the keys that it lacks."""
+    keys = {}
+    for mechanism in _mechanisms(connection):
+        if reusable is not None and mechanism in reusable.credentials:
+            keys[str(mechanism)] = reusable.credentials[mechanism]
+        else:
+            salt = secrets.token_bytes(SALT_BYTES)
+            derived = await asyncio.to_thread(derive, mechanism, password, salt, DEFAULT_ITERATIONS)
+            keys[str(mechanism)] = derived.to_mapping()
+    return UserEntry(user.username, keys, credential_source(user, version))
+
+
+class _SuppliedPassword:
+    """One attempt to bring a User's credential and copy in line with its source.
+
+    The credential's version is `<origin>/<resource version of the source>/<copy>`. The *origin* is a digest of the source's
+    UID and key. The last part is a digest of the copy's version and settings, or is empty if no copy was written.
+    """
+
+    def __init__(
+        self, passwords: Passwords, user: User, connection: Connection, current: UserEntry | None
+    ) -> None:
+        assert user.password_source is not None
+        assert passwords.secret_reader is not None
+        self._passwords = passwords
+        self._reader = passwords.secret_reader
+        self._user = user
+        self._reference = user.password_source
+        self._connection = connection
+        self._current = current
+        self._settings = _settings_id(user, connection)
+        self._copy: StoredPassword | None = None
+        self._may_write_copy = False
+        self._copy_problem: Problem | None = None
+
+    async def sync(self) -> Login:
+        """See `sync_password`."""
+        await self._find_copy()
+        place = f"Secret {self._reference.name}"
+        try:
+            return await self._follow_source()
+        except ValueError as error:
+            message = f"key {self._reference.key} of {place}: {error}; change it"
+            if self._current is None:
+                return await self._revoke(message, Reason.INVALID_CONFIG)
+            return Login(self._current, Problem(Reason.INVALID_CONFIG, message))
+        except StoreError as error:
+            return Login(self._current, store_problem(place, error))
+
+    async def _follow_source(self) -> Login:
+        name, key = self._reference
+        source = await self._read_source(with_password=False)
+        if source is not None:
+            if self._current and self._is_applied(source) and _has_all_keys(self._current, self._connection):
+                return await self._login(source)
+            source = await self._read_source(with_password=True)
+        if source is None:
+            # The message does not reveal whether the Secret exists.
+            return await self._revoke(
+                f"there is no Secret {name} that is labelled as a password source; create it if necessary, and run: "
+                f"kubectl label secret {name} --namespace {self._user.meta.namespace} "
+                f"--overwrite {LABEL_PASSWORD_SOURCE}=true"
+            )
+        if not source.password:
+            return await self._revoke(
+                f"Secret {name} has no value for the key {key}; add it, or correct secretKeyRef.key"
+            )
+        check_password(source.password)
+        if self._may_write_copy and not self._is_applied(source):
+            await self._write_copy(source.password)
+        return await self._login(source)
+
+    async def _read_source(self, *, with_password: bool) -> Source | None:
+        """Return the source. Drop a credential of another origin, whose Secret may have been deleted to revoke it.
+
+        The credential stays until the new password was read, so that a failed request closes no connections.
+        """
+        source = await self._reader.source(
+            self._user.meta.namespace, self._reference, with_password=with_password
+        )
+        if (
+            with_password
+            and source is not None
+            and not self._current_version().startswith(self._origin(source))
+        ):
+            self._current = None
+        return source
+
+    def _current_version(self) -> str:
+        return password_version(self._current) if self._current is not None else ""
+
+    def _origin(self, source: Source) -> str:
+        return _digest(source.uid, self._reference.key)
+
+    def _version(self, source: Source) -> str:
+        copy_version = self._copy.version if self._copy is not None else ""
+        copy = _digest(copy_version, self._settings) if self._may_write_copy else ""
+        return f"{self._origin(source)}/{source.resource_version}/{copy}"
+
+    def _is_applied(self, source: Source) -> bool:
+        return self._current_version() == self._version(source)
+
+    async def _login(self, source: Source) -> Login:
+        version = self._version(source)
+        is_same_password = self._current_version().rpartition("/")[0] == version.rpartition("/")[0]
+        reusable = self._current if is_same_password else None
+        credential = await _derive(self._user, self._connection, version, source.password, reusable)
+        return Login(credential, self._copy_problem)
+
+    async def _find_copy(self) -> None:
+        if self._reference.name == self._user.name:
+            return
+        try:
+            self._copy = await _own_secret(self._passwords, self._user, self._connection)
+        except ForeignSecretError as error:
+            message = f"{self._user.username} may log in, but no client settings are written: {error}"
+            self._copy_problem = Problem(Reason.RESOURCE_CONFLICT, message, Effect.WARNING)
+        except StoreError as error:
+            self._skip_copy(self._user.name, error)
+        else:
+            self._may_write_copy = True
+
+    async def _write_copy(self, password: str) -> None:
+        if self._connection.ca_error is not None:  # A write now would remove the CA that clients use.
+            self._skip_copy(self._connection.tls_secret, self._connection.ca_error)
+            return
+        values = client_settings(self._user.username, password, self._connection)
+        try:
+            self._copy = await self._passwords.write(self._user, values, self._settings, self._copy)
+        except StoreError as error:
+            self._skip_copy(self._user.name, error)
+
+    def _skip_copy(self, secret_name: str, error: StoreError) -> None:
+        self._may_write_copy = False
+        self._copy_problem = store_problem(f"Secret {secret_name}", error)
+
+    async def _revoke(self, message: str, reason: Reason = Reason.SECRET_NOT_FOUND) -> Login:
+        """Also clear the copy, because its password would be valid again if the User stopped naming a source."""
+        cleared = f"{self._user.username} revoked"
+        if self._copy is not None and self._copy.settings != cleared:
+            try:
+                await self._passwords.write(self._user, {}, cleared, self._copy)
+            except StoreError as error:
+                logger.warning(
+                    "the revoked password stays in Secret %s until the next pass: %s", self._user.name, error
+                )
+        return Login(None, Problem(reason, message))

@@ -13,8 +13,10 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
+from strandline_broker.security.users import ScramMechanism
 from strandline_cluster.acl import AclRule, Permission
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -26,7 +28,7 @@ from strandline_cluster.model import (
     Recovery,
     cluster_state_name,
 )
-from strandline_cluster.reasons import Listing, Reason
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.user_credentials import (
     TooManyUsersError,
@@ -34,6 +36,7 @@ from strandline_cluster.user_credentials import (
     announce_credentials,
     change_credentials,
     entries_of,
+    free_bytes,
     read_credentials,
 )
 from strandline_operator.controller.conditions import Problem
@@ -66,6 +69,12 @@ _WAITING: Final = Problem(
     Reason.APPLYING,
     "waiting until the ACLs of other Users are stored and revoked credentials are removed; see the operator's log",
     listing=Listing.OWN_CONDITION,
+)
+_NO_ROOM_FOR_SHA_256: Final = Problem(
+    Reason.REQUEST_REFUSED,
+    "the cluster has reached its limit of users, so SCRAM-SHA-256 fails for this User; use another mechanism, or delete "
+    "unused users",
+    Effect.NEEDS_ACTION,
 )
 _Result = TypeVar("_Result")
 
@@ -259,12 +268,15 @@ class Enforcement:
         if not batch:
             return
         taken: list[str] = []
+        reduced: list[str] = []
 
         def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
             # A Kafka client may have created a user of the same name since the plan was made.
             holders = {entry.name: key for key, entry in entries.items()}
             taken[:] = (key for key, entry in batch.items() if holders.get(entry.name, key) != key)
-            return {key: entry for key, entry in batch.items() if key not in taken}
+            fitting = _fit({key: entry for key, entry in batch.items() if key not in taken}, entries)
+            reduced[:] = (key for key, entry in fitting.items() if entry != batch[key])
+            return fitting
 
         try:
             await change_credentials(self._store, self._cluster, decide)
@@ -273,7 +285,7 @@ class Enforcement:
         except StoreError as error:
             problem = self._failed(_CREDENTIALS, error)
         else:
-            self.problems |= dict.fromkeys(taken, _WAITING)
+            self.problems |= dict.fromkeys(taken, _WAITING) | dict.fromkeys(reduced, _NO_ROOM_FOR_SHA_256)
             self.needs_retry |= bool(taken)
             return
         if len(batch) == 1 or not problem.effect.is_stalled:
@@ -390,6 +402,26 @@ class Enforcement:
         return await self._store.patch_if(
             ACCESS_RULES, metadata["name"], uid=old.enforced.uid, tests=tests, operations=operations
         )
+
+
+def _fit(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
+    """Return the batch without the first SCRAM-SHA-256 keys of Users for which the Secret has no room.
+
+    Those keys must neither block a new password nor use the reserve for password changes.
+    """
+    optional = ScramMechanism.SHA_256
+    holders = {key for key, entry in stored.items() if optional in entry.credentials}
+    gaining = sorted(key for key in batch.keys() - holders if optional in batch[key].credentials)
+    fitting = dict(batch)
+    room_bytes = free_bytes({**stored, **batch}) if gaining else 0
+    while gaining and room_bytes < 0:
+        key = gaining.pop()
+        required = {
+            mechanism: keys for mechanism, keys in batch[key].credentials.items() if mechanism != optional
+        }
+        fitting[key] = replace(batch[key], credentials=required)
+        room_bytes += len(batch[key].encode()) - len(fitting[key].encode())
+    return fitting
 
 
 def _is_empty(rules: StoredRules) -> bool:

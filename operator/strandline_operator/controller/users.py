@@ -35,6 +35,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.view import Change, ClusterCache, ClusterView
 from strandline_operator.controller.conditions import (
     Problem,
@@ -43,7 +44,13 @@ from strandline_operator.controller.conditions import (
     is_rejected_as_outsider,
 )
 from strandline_operator.controller.user_hold import UserHold
-from strandline_operator.controller.user_passwords import Connection, Login, Passwords, sync_password
+from strandline_operator.controller.user_passwords import (
+    Connection,
+    Login,
+    Passwords,
+    password_location,
+    sync_password,
+)
 from strandline_operator.controller.user_plans import (
     Declared,
     Plan,
@@ -57,6 +64,8 @@ logger = logging.getLogger(__name__)
 
 RESYNC_S: Final = 60.0
 _MAX_RETRY_S: Final = 15.0
+# Secrets are not watched, and the Secret with a password often arrives shortly after its new User.
+_SOURCE_EXPECTED_MS: Final = 300_000
 # How long a pass waits for the first list of Users in newly allowed namespaces.
 _FIRST_LIST_TIMEOUT_S: Final = 2.0
 # The rejected Users of one namespace that get a new status in one pass. More would delay other tenants' passwords.
@@ -203,7 +212,7 @@ class UserController:
         if self._knows_all_users and is_recovered:
             await self._passwords.keep_only(_password_holders(latest.plans.values()))
         problems = {key: login.problem for key, login in logins.items() if login.problem is not None}
-        needs_retry = any(problem.reason is Reason.APPLYING for problem in problems.values())
+        needs_retry = any(self._may_end_soon(problem, first.plans[key]) for key, problem in problems.items())
         problems = first.problems | problems | latest.problems
         due = _due_reports(current)
         reported = await self._while_enforcing(
@@ -212,6 +221,12 @@ class UserController:
         if len(due) < len(current) and all(reported.values()):
             self.request_pass()
         return needs_retry or latest.needs_retry or not all(reported.values())
+
+    def _may_end_soon(self, problem: Problem, plan: Plan) -> bool:
+        """Return whether a problem with a password is worth a retry before the next regular pass."""
+        if problem.reason is Reason.SECRET_NOT_FOUND and plan.user is not None:
+            return self._now_ms() - parse_time_ms(plan.user.meta.creation_timestamp) < _SOURCE_EXPECTED_MS
+        return problem.reason is Reason.APPLYING
 
     async def _enforce(self) -> Cluster | None:
         """Store revocations and ACLs. Return the Cluster, or None if it is missing or being deleted."""
@@ -341,10 +356,8 @@ class UserController:
         is_transient = problem is not None and problem.reason is Reason.APPLYING
         if is_transient and user.status.get("observedGeneration") == user.meta.generation:
             return True  # one failed request does not make a working User unready
-        place = self._passwords.place(user)
-        ready = (
-            f"{user.username} may log in; the password is in {place}" if user.has_password else "in effect"
-        )
+        location = password_location(self._passwords, user)
+        ready = f"{user.username} may log in; {location}" if user.has_password else "in effect"
         other = self._others.get(user.meta.namespace)
         store = other.store if other is not None else self._store
         try:

@@ -231,6 +231,7 @@ class ClientListener:
     advertised_host: str | None = None
     tls_secret: str | None = None
     authentication: str = NO_AUTHENTICATION
+    additional_mechanisms: tuple[str, ...] = ()
     client_ca_secret: str | None = None
     issuer: str | None = None
     node_port: int | None = None
@@ -287,6 +288,9 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             advertised_host=entry.get("advertisedHost"),
             tls_secret=(entry.get("tls") or {}).get("secretName"),
             authentication=(entry.get("authentication") or {}).get("type", NO_AUTHENTICATION),
+            additional_mechanisms=tuple(
+                sorted((entry.get("authentication") or {}).get("additionalMechanisms") or ())
+            ),
             client_ca_secret=((entry.get("authentication") or {}).get("clientCa") or {}).get("secretName"),
             issuer=(entry.get("authentication") or {}).get("issuer"),
             traffic_policy=entry.get("externalTrafficPolicy"),

@@ -155,7 +155,10 @@ def _authentication_settings(blueprint: Blueprint) -> dict[str, str]:
     with_sasl = [one for one in listeners if one.authentication in mechanisms]
     if with_sasl:
         settings["sasl_enabled_mechanisms"] = ",".join(
-            f"{one.name}={mechanisms[one.authentication]}" for one in with_sasl
+            "+".join(
+                (f"{listener.name}={mechanisms[listener.authentication]}", *listener.additional_mechanisms)
+            )
+            for listener in with_sasl
         )
     if blueprint.has_users:
         settings["sasl_users_directory"] = USERS_DIRECTORY

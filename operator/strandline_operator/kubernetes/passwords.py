@@ -1,7 +1,7 @@
 """Stores each User's password and client settings in a Secret with the User's name and namespace.
 
 The operator changes only Secrets that it created. It learns the owner of a Secret from its metadata, which the API server
-sends without the content. The only other Secret that it reads is the listener's TLS Secret, for the CA certificate.
+sends without the content. This module also reads labelled password sources, and the listener's CA certificate.
 Kubernetes removes a Secret with its User. A Secret that was restored without its owner is adopted, so its password stays.
 """
 
@@ -15,6 +15,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from strandline_broker.security.users import ScramMechanism
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     API_VERSION,
@@ -25,11 +26,16 @@ from strandline_cluster.model import (
     User,
     new_secret,
 )
+from strandline_cluster.model.user import SecretKey
 from strandline_cluster.store import Conflict, Invalid
+from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_operator.controller.user_passwords import (
     CA_KEY,
+    KEYS_WITH_PASSWORD,
+    LABEL_PASSWORD_SOURCE,
     Connection,
     ForeignSecretError,
+    Source,
     StoredPassword,
 )
 from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, SCRAM, client_listeners
@@ -48,7 +54,55 @@ def login_connection(cluster: Cluster) -> Connection | None:
     found.sort(key=lambda one: (not addresses.get(one.name), one.type != CLUSTER_IP))
     if not found:
         return None
-    return Connection(addresses.get(found[0].name, ""), found[0].security_protocol, found[0].tls_secret or "")
+    return Connection(
+        addresses.get(found[0].name, ""),
+        found[0].security_protocol,
+        found[0].tls_secret or "",
+        offers_sha_256=any(ScramMechanism.SHA_256 in listener.additional_mechanisms for listener in found),
+        reserved_secrets=_reserved_secrets(cluster),
+    )
+
+
+def _reserved_secrets(cluster: Cluster) -> frozenset[str]:
+    """Return the names of the Cluster's Secrets. Those of `spec.pod` are left out, because a sidecar may be a User."""
+    names = {credentials_secret_name(cluster.name), f"{cluster.name}-inter-broker"}
+    if any((listener.get("tls") or {}).get("issuer") for listener in cluster.spec["listeners"]):
+        names.add(f"{cluster.name}-ca")
+    for section in ("listeners", "tiering", "bootstrap", "certificateAuthority"):
+        names.update(_named_secrets(cluster.spec.get(section)))
+    return frozenset(names)
+
+
+def _named_secrets(value: object) -> Iterator[str]:
+    if isinstance(value, list):
+        for item in value:
+            yield from _named_secrets(item)
+    elif isinstance(value, dict):
+        if "secretName" in value:
+            yield value["secretName"]
+        if isinstance(value.get("credentialsSecret"), dict):
+            yield value["credentialsSecret"]["name"]
+        yield from _named_secrets(list(value.values()))
+
+
+class ApiSecretReader:
+    """See `controller.user_passwords.SecretReader`."""
+
+    def __init__(self, client: KubernetesClient) -> None:
+        self._client = client
+
+    async def source(self, namespace: str, reference: SecretKey, *, with_password: bool) -> Source | None:
+        """See `SecretReader.source`. Both kinds of reads check the label, because it can change between them."""
+        read = self._client.get if with_password else self._client.metadata
+        with _as_store_error(reference.name):
+            secret = await read("Secret", namespace, reference.name)
+        if secret is None:
+            return None
+        metadata = secret["metadata"]
+        is_labelled = (metadata.get("labels") or {}).get(LABEL_PASSWORD_SOURCE) == "true"
+        if not is_labelled or metadata.get("deletionTimestamp"):
+            return None
+        return Source(metadata["uid"], metadata["resourceVersion"], _password_in(secret, reference.key))
 
 
 class SecretPasswords:
@@ -58,6 +112,7 @@ class SecretPasswords:
 
     def __init__(self, client: KubernetesClient) -> None:
         self._client = client
+        self.secret_reader = ApiSecretReader(client)
 
     def place(self, user: User) -> str:
         """See `Passwords.place`."""
@@ -65,7 +120,7 @@ class SecretPasswords:
 
     async def metadata_of(self, user: User) -> StoredPassword | None:
         """See `Passwords.metadata_of`."""
-        with _as_store_error(user):
+        with _as_store_error(user.name):
             found = await self._client.metadata("Secret", user.meta.namespace, user.name)
         if found is None:
             return None
@@ -86,7 +141,7 @@ class SecretPasswords:
         metadata = {key: secret["metadata"][key] for key in ("uid", "resourceVersion")}
         metadata["annotations"] = {ANNOTATION_ADOPTED: f"{metadata['uid']} {user.uid}"}
         owned = metadata | {"ownerReferences": [_owner_reference(user)]}
-        with _as_store_error(user):
+        with _as_store_error(user.name):
             try:
                 return await self._client.merge("Secret", user.meta.namespace, user.name, {"metadata": owned})
             except Denied:
@@ -98,10 +153,9 @@ class SecretPasswords:
         """See `Passwords.read`."""
         if await self.metadata_of(user) is None:
             return ""
-        with _as_store_error(user):
+        with _as_store_error(user.name):
             found = await self._client.get("Secret", user.meta.namespace, user.name)
-        text = ((found or {}).get("data") or {}).get("password", "")
-        return base64.b64decode(text).decode(errors="replace").rstrip("\r\n")
+        return _password_in(found or {}, "password")
 
     async def write(
         self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
@@ -115,7 +169,7 @@ class SecretPasswords:
             "annotations": {ANNOTATION_SETTINGS: settings},
             "ownerReferences": [_owner_reference(user)],
         }
-        with _as_store_error(user):
+        with _as_store_error(user.name):
             if old is None:
                 stored = await self._client.create(secret)
             else:
@@ -125,7 +179,8 @@ class SecretPasswords:
                     "resourceVersion": version,
                     "annotations": secret["metadata"]["annotations"],
                 }
-                patch = {"metadata": metadata, "data": {CA_KEY: None, **data}}  # null removes a former CA
+                removals = dict.fromkeys((CA_KEY, *KEYS_WITH_PASSWORD))  # A null removes a key.
+                patch = {"metadata": metadata, "data": removals | data}
                 stored = await self._client.merge("Secret", user.meta.namespace, user.name, patch)
         if stored is None:
             raise Conflict("Secret", user.name, ())
@@ -145,6 +200,12 @@ class SecretPasswords:
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`. Kubernetes garbage-collects a deleted User's Secret."""
+
+
+def _password_in(secret: Object, key: str) -> str:
+    """Return a value without the byte order mark and the last line break that editors add to a file."""
+    encoded = (secret.get("data") or {}).get(key) or ""
+    return base64.b64decode(encoded).decode("utf-8-sig", errors="replace").rstrip("\r\n")
 
 
 def _labels(user: User) -> dict[str, str]:
@@ -177,12 +238,12 @@ def _certificates(encoded: str) -> list[x509.Certificate]:
 
 
 @contextlib.contextmanager
-def _as_store_error(user: User) -> Iterator[None]:
+def _as_store_error(secret_name: str) -> Iterator[None]:
     try:
         yield
     except ApiRejection as rejection:
         if rejection.code in (404, 409):
-            raise Conflict("Secret", user.name, ()) from None
+            raise Conflict("Secret", secret_name, ()) from None
         raise Invalid(str(rejection)) from None
 
 

@@ -131,6 +131,8 @@ def _login(authentication: Object, **fields: Any) -> Change:
     return lambda c: c["spec"]["listeners"][0].update(authentication=authentication, **fields)
 
 
+_WITH_PLAIN = {"type": "scram-sha-512", "additionalMechanisms": ["PLAIN"]}
+_PASSWORD = {"valueFrom": {"secretKeyRef": {"name": "alice-login", "key": "password"}}}
 _BALANCER = {
     "type": "LoadBalancer",
     "serviceAnnotations": {"a.org/internal": "true"},
@@ -162,6 +164,13 @@ CASES = [
     ),
     # -- User
     Case("user", USER, lambda u: None),
+    Case("a supplied password", USER, lambda u: u["spec"]["authentication"].update(password=_PASSWORD)),
+    Case(
+        "a password for a certificate",
+        USER,
+        lambda u: u["spec"].update(username=SUBJECT, authentication={"type": "tls", "password": _PASSWORD}),
+        "password applies only",
+    ),
     Case("user moves", USER, lambda u: u["spec"]["clusterRef"].update(name="x"), "clusterRef is immutable", True),
     Case("user with another name", USER, lambda u: u["spec"].update(username="Alice B."), None, True),
     *(
@@ -304,6 +313,10 @@ CASES = [
     Case("no class any more", CLUSTER, lambda c: c["spec"]["storage"].pop("className"), "added or removed later", True),
     Case("a class later", PLAIN, lambda c: c["spec"]["storage"].update(className="x"), "added or removed later", True),
     Case("one port twice", CLUSTER, lambda c: c["spec"]["listeners"][0].update(port=9093), "have the same port"),
+    Case("SHA-256 without TLS", CLUSTER, _login({"type": "scram-sha-512", "additionalMechanisms": ["SCRAM-SHA-256"]})),
+    Case("PLAIN with TLS", CLUSTER, _login(_WITH_PLAIN, tls={"secretName": "tls"})),
+    Case("PLAIN without TLS", CLUSTER, _login(_WITH_PLAIN), "PLAIN sends the password itself"),
+    Case("no passwords", CLUSTER, _login({"type": "none", "additionalMechanisms": []}), "additionalMechanisms applies"),
     Case("login by password", CLUSTER, _login({"type": "scram-sha-512"})),
     Case("no login", CLUSTER, _login({"type": "none"})),
     Case("login by certificate", CLUSTER, _login(BY_CERTIFICATE, tls={"secretName": "s"})),
