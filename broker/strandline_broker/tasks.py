@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
+from strandline_broker.log.cold_reads import READ_THREADS
 from strandline_broker.log.file_worker import FILE_THREADS
 from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
 from strandline_cluster.backoff import Backoff
@@ -143,6 +144,7 @@ class DiskThreads:
         self.spares = threads.pool("log-spares")
         self._openings = threads.pool("log-openings", OPENING_THREADS)
         self.verification = threads.pool("log-verification")
+        self.reads = threads.pool("log-reads", READ_THREADS)
         self.trials = threads.pool("disk-trials")
         self._jobs: set[asyncio.Future[object]] = set()
         self._parallel_jobs: set[asyncio.Future[object]] = set()
@@ -186,6 +188,7 @@ class DiskThreads:
         self.spares.shutdown()
         self.removals.shutdown()
         self.verification.shutdown()
+        self.reads.shutdown()
         self.trials.shutdown()
 
 

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.harness import search
 from tests.harness.dev_cluster import DevCluster
@@ -143,3 +145,33 @@ def test_no_event_loop_waits_for_the_disk(tmp_path: Path, monkeypatch: pytest.Mo
         assert on_loop == []
         expected = {"create", "fallocate", "ftruncate", "rename", "unlink", "mkdir", "fsync", "fdatasync"}
         assert set(in_threads) >= expected
+
+
+def bytes_from_disk(path: str) -> int:
+    """Return how much a process or a thread has read from block devices."""
+    return int(re.search(r"^read_bytes: (\d+)", Path(path, "io").read_text(), re.MULTILINE)[1])
+
+
+def test_threads_read_the_records_that_are_not_in_the_page_cache(tmp_path: Path) -> None:
+    with DevCluster(tmp_path / "data", brokers=1) as cluster:
+        pid = cluster.wait_for_broker(0)
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        topic = NewTopic("cold", 1, 1, config=SEGMENTS | {"remote.storage.enable": "false"})
+        admin.create_topics([topic])["cold"].result()
+        produce(cluster.bootstrap, ["cold"], 32)
+        time.sleep(3)  # the broker assumes that younger records are cached
+        for path in cluster.data_dir.glob("broker-0/data/cold-0/0*"):
+            with path.open("rb") as file:
+                os.fsync(file)
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        counters = (f"/proc/{pid}", f"/proc/{pid}/task/{pid}")
+        before = [bytes_from_disk(path) for path in counters]
+        with contextlib.closing(
+            Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "g", "enable.auto.commit": False})
+        ) as consumer:
+            consumer.assign([TopicPartition("cold", 0, 5)])
+            assert [record.offset() for record in consumer.consume(507, 60)] == list(range(5, 512))
+        total, on_loop = (bytes_from_disk(path) - start for path, start in zip(counters, before, strict=True))
+    sys.stdout.write(f"read from the disk: {total} bytes, of which the event loop read {on_loop}\n")
+    assert total > 30 * MIB, "the temporary directory must be on a block device"
+    assert on_loop < MIB // 4  # Python may import a module

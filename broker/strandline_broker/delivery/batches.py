@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
+from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.replica.remote import RemoteError
 from strandline_broker.seams.disk import FileSlice, is_out_of_descriptors
@@ -161,7 +162,7 @@ class _Cursor:
         self._batch: _Batch = (-1, -1, 0, 0, False)
         self._is_taken = False
         self.is_done = False
-        self.error: CorruptBatch | OSError | KafkaError | None = None
+        self.error: CorruptBatch | OSError | KafkaError | ColdRead | None = None
         self.spans: list[list[int]] = []
         """[start, end] of each byte range to send."""
 
@@ -170,7 +171,7 @@ class _Cursor:
             self._batch = next(self._batches)
         except StopIteration:
             self.is_done = True
-        except (CorruptBatch, OSError, KafkaError) as error:
+        except (CorruptBatch, OSError, KafkaError, ColdRead) as error:
             self.is_done, self.error = True, error
         else:
             self._is_taken = False
@@ -225,7 +226,7 @@ class _RemoteSpan(NamedTuple):
 
 
 class PartitionReader:
-    """Reads one partition for one share group. `waiter` is woken when a read from the bucket has finished."""
+    """Reads one partition for one share group. `waiter` is woken when a read from the bucket or the disk has finished."""
 
     def __init__(
         self, partition: Partition, remote_reads: RemoteReads, waiter: RemoteWaiter, log: RateLimitedLog
@@ -241,11 +242,17 @@ class PartitionReader:
         self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
     ) -> tuple[list[AcquiredRecords], list[Part]]:
         """Acquire records from `offset` on, and return them with the batches that contain them. Raises KafkaError."""
-        tier = self._partition.tier
+        tier, cold_reads = self._partition.tier, self._partition.log.files.cold_reads
         try:
             if tier is not None and tier.holds(offset):
                 return self._acquire_remote(state, offset, demand, room_bytes, committed=committed)
-            return self._acquire_local(state, offset, demand, room_bytes, committed=committed)
+            with cold_reads:
+                return self._acquire_local(state, offset, demand, room_bytes, committed=committed)
+        except ColdRead as cold:
+            if cold_reads.is_overdue(cold.load):
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(cold)) from cold
+            cold.load.waiters[self._waiter] = lambda: self._waiter.data_arrived(0)
+            return [], []
         except CorruptBatch as error:
             if tier is None or not tier.holds(offset):
                 self._partition.log.report_damage(offset)
@@ -258,23 +265,25 @@ class PartitionReader:
 
     async def read_batches(self, offsets: Sequence[int]) -> SourceBatches:
         """Return the batches for the first of some ascending offsets that were delivered. Raises KafkaError."""
+        try:
+            batches = await self._partition.log.when_cached(lambda: self._read_local_batches(offsets))
+        except CorruptBatch as error:
+            self._partition.log.report_damage(offsets[0])
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
+        return batches if batches is not None else await self._read_remote_batches(offsets)
+
+    def _read_local_batches(self, offsets: Sequence[int]) -> SourceBatches | None:
+        """Return None if the first offset is only in the bucket."""
         partition, first, end = self._partition, offsets[0], offsets[-1] + 1
         if first < partition.log_start_offset:
             return SourceBatches((), partition.log_start_offset)
         if partition.tier is not None and partition.tier.holds(first):
-            return await self._read_remote_batches(offsets)
-        try:
-            if (location := self._locate(first)) is None:
-                return SourceBatches((), end)  # compaction has removed the last batches of the log
-            segment, position = location
-            read = segment.file_to_send.pread
-            batches = _scan(read, (position, segment.size), end, None, segment.path)
-            return _select(_checked(batches, partition.log, segment, first), read, offsets)
-        except CorruptBatch as error:
-            partition.log.report_damage(first)
-            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
-        except OSError as error:
-            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
+            return None
+        if (location := self._locate(first)) is None:
+            return SourceBatches((), end)  # compaction has removed the last batches of the log
+        segment, position = location
+        batches = _scan(segment.pread, (position, segment.size), end, None, segment.path)
+        return _select(_checked(batches, partition.log, segment, first), segment.pread, offsets)
 
     async def _read_remote_batches(self, offsets: Sequence[int]) -> SourceBatches:
         tier = self._partition.tier
@@ -305,7 +314,7 @@ class PartitionReader:
         segment, position = found
         file = segment.file_to_send
         aborted = _Aborted(partition.log.aborted_transactions, end_offset) if committed else None
-        batches = _scan(file.pread, (position, segment.size), end_offset, aborted, segment.path)
+        batches = _scan(segment.pread, (position, segment.size), end_offset, aborted, segment.path)
         batches = _checked(batches, partition.log, segment, offset)
         cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
         acquired = state.acquire(cursor, demand)

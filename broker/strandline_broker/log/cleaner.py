@@ -227,6 +227,11 @@ class LogCleaner:
                 return False
         return await self._clean(key, best)
 
+    def _candidate(self, key: TopicPartition, log: Log, now_ms: int) -> Candidate | None:
+        if not self._may_clean(key, log):
+            return None  # the log has changed during a read from the disk
+        return candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
+
     async def _choose_log(self) -> tuple[TopicPartition, Candidate] | None:
         now_ms = self._clock.now_ms()
         self._forget_past_failures()
@@ -236,11 +241,12 @@ class LogCleaner:
                 await asyncio.sleep(0)
             if self._may_clean(key, log):
                 try:
-                    entry = candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
+                    entry = await log.files.cold_reads.run(partial(self._candidate, key, log, now_ms))
                 except Exception as error:  # noqa: BLE001 # one bad log must not block the others
                     self._note_failure(key, log, error)
                     continue
-                candidates[log] = key, entry
+                if entry is not None:
+                    candidates[log] = key, entry
         entries = [entry for _, entry in candidates.values()]
         self.metrics.max_dirty_ratio = max((entry.dirty_ratio for entry in entries), default=0.0)
         best = dirtiest(entries)

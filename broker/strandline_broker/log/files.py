@@ -28,6 +28,7 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
+from strandline_broker.log.cold_reads import ColdReads
 from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class FileCache:
         "_newest",
         "_send_limit",
         "_writers",
+        "cold_reads",
         "disk",
         "max_open_files",
     )
@@ -70,6 +72,7 @@ class FileCache:
         assert max_open_files >= 1
         self._send_limit = max_open_files + _UNSYNCED_FILES if whole_disk else sys.maxsize
         self.disk = disk
+        self.cold_reads = ColdReads(disk)
         self.max_open_files = max_open_files
         self._files: OrderedDict[str, File] = OrderedDict()
         # Maps writers to their size at the last check, least recently checked first. The size of the newest writer is
@@ -98,6 +101,19 @@ class FileCache:
                 self._files[path] = file
                 self._shrink(self.max_open_files - len(self._writers))
         return file
+
+    def require_name(self, path: str) -> None:
+        """Raise ColdRead if the caller must not wait for the disk and `open` would. Raises DiskError."""
+        if path not in self._files and self.cold_reads.must_not_wait:
+            self.cold_reads.require_name(path)
+
+    def read(self, path: str, length: int, offset: int) -> bytes:
+        """Read up to `length` bytes of a file. Raises ColdRead, FileNotFoundError, DiskError."""
+        self.require_name(path)
+        file = self.open(path)
+        if self.cold_reads.must_not_wait:
+            self.cold_reads.require_range(file, offset, length)
+        return file.pread(length, offset)
 
     def _open(self, path: str) -> File:
         try:

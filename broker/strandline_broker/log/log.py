@@ -33,7 +33,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NoReturn, Protocol
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
 
 from crc32c import crc32c
 
@@ -96,6 +96,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk, File
 
 logger = logging.getLogger(__name__)
+_Result = TypeVar("_Result")
 _SMALL_CACHE_FILES = 16
 _MAX_STEPS_TO_ROLL: Final = 512
 """A log with more unfinished steps does not roll, which limits its queue while the disk stalls."""
@@ -989,7 +990,7 @@ class Log:
 
         With `min_one_batch`, the first batch is returned even if it exceeds `max_bytes`. Returns None if no records are
         available or the first batch does not fit. Raises KafkaError with OFFSET_OUT_OF_RANGE, or with CORRUPT_MESSAGE and
-        the file position.
+        the file position. Inside `with cold_reads:`, the range is in the page cache, or ColdRead is raised.
         """
         shared = self.active.shared_read
         if (
@@ -997,6 +998,7 @@ class Log:
             and shared[0] == offset >= self.boundaries.local_start
             and shared[1] == upper_offset
             and shared[2].length <= max_bytes
+            and (shared[2].data is not None or shared[3] == self.files.cold_reads.tick)
             and not self.active.damage
         ):
             return shared[2]
@@ -1033,13 +1035,17 @@ class Log:
                 return None
             elif length <= MAX_SHARED_READ_BYTES and segment is self.active:
                 return segment.share_read(offset, upper_offset, start, length)
-            return FileSlice(segment.file_to_send, start, length)
+            records = FileSlice(segment.file_to_send, start, length)
+            segment.require_cached(start, length)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
         except OSError as error:
             if is_out_of_descriptors(error):
                 return None  # other responses hold all descriptors; the client will fetch again
+            if error.errno == errno.EIO:
+                self.report_damage(offset)
             raise self._storage_error(error) from error
+        return records
 
     def _end_before_damage(self, segment: Segment, start: int, end: int) -> int:
         """Return where a read of `[start, end)` must stop. Raises KafkaError if its first batch is damaged."""
@@ -1073,19 +1079,39 @@ class Log:
         """Return the index in `segments` of the segment that contains `offset`."""
         return max(0, bisect_right(self._bases, offset) - 1)
 
+    async def when_cached(self, read: Callable[[], _Result]) -> _Result:
+        """Return the result of `read`, which is repeated until it needs nothing from the disk (`log.cold_reads`).
+
+        Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk fails, or if the log closes or fails during the wait.
+        """
+        failed_before = self.failed
+
+        def attempt() -> _Result:
+            if self.failed and not failed_before:
+                raise self._storage_error(self.failed)  # its paths may belong to another log by now
+            return read()
+
+        try:
+            return await self.files.cold_reads.run(attempt)
+        except OSError as error:
+            raise self._storage_error(error) from error
+
     async def offset_for_timestamp(self, timestamp_ms: int, upper_offset: int) -> OffsetAt | None:
         """Return the first record at or after `timestamp_ms`, or None if there is none below `upper_offset`.
 
         Raises KafkaError(CORRUPT_MESSAGE), as does `max_timestamp`.
         """
         floor = 0
+
+        def search() -> tuple[BatchAt | None, int]:
+            start = max(floor, self.start_offset)
+            return batch_from_time(self.segments[self.segment_of(start) :], timestamp_ms, start, upper_offset)
+
         try:
             while True:
-                floor = max(floor, self.start_offset)
-                segments = self.segments[self.segment_of(floor) :]
-                batch, seen_to = batch_from_time(segments, timestamp_ms, floor, upper_offset)
+                batch, seen_to = await self.when_cached(search)
                 if batch is not None:
-                    found = await batch.first_record(timestamp_ms, floor)
+                    found = await batch.first_record(timestamp_ms, max(floor, self.start_offset))
                     if found is not None:
                         return found if found[1] < upper_offset else None
                 if seen_to >= upper_offset:
@@ -1099,15 +1125,22 @@ class Log:
         """Return the first record with the largest timestamp below `upper_offset`, None if none has a timestamp."""
         best: BatchAt | None = None
         floor = self.start_offset
+
+        def search() -> tuple[BatchAt | None, int]:
+            segments = self.segments[self.segment_of(floor) :]
+            return latest_batch(segments, best, floor, self.start_offset, upper_offset)
+
         try:
             while floor < upper_offset:
-                segments = self.segments[self.segment_of(floor) :]
-                best, floor = latest_batch(segments, best, floor, self.start_offset, upper_offset)
+                best, floor = await self.when_cached(search)
                 if floor < upper_offset:
                     await asyncio.sleep(0)
             if best is None or best.header.max_timestamp < 0:
                 return None
             header = best.header
+            await self.when_cached(
+                partial(self.files.cold_reads.require_range, best.file, best.position, header.size)
+            )
             found = await best.first_record(header.max_timestamp, self.start_offset)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
@@ -1127,8 +1160,11 @@ class Log:
 
     def end_of(self, offset: int, records: FileSlice) -> int:
         """Return a close upper bound for the offsets of the `records` that a `read` from `offset` returned."""
-        segment, _ = self._find(offset)
-        return segment.offset_upper_bound(records.offset + records.length)
+        try:
+            segment, _ = self._find(offset)
+            return segment.offset_upper_bound(records.offset + records.length)
+        except OSError as error:
+            raise self._storage_error(error) from error
 
     def aborted_transactions(self, start: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that overlap `[start, end)`, in the order of their markers.

@@ -28,6 +28,8 @@ OffsetAt = tuple[int, int, int]
 """Timestamp, offset and leader epoch of a record."""
 
 _HEADERS_PER_STEP = 2_000
+_BYTES_PER_STEP = 1 << 20
+"""A cold read makes a step start again, so a step covers only this much of a segment."""
 
 
 class BatchAt(NamedTuple):
@@ -68,9 +70,10 @@ def batch_from_time(
             if header.base_offset >= upper_offset:
                 return None, upper_offset
             if header.max_timestamp >= timestamp_ms and header.last_offset >= floor:
+                segment.require_cached(position, header.size)
                 return BatchAt(segment.file, position, header), header.next_offset
             headers += 1
-            if headers == _HEADERS_PER_STEP:
+            if headers == _HEADERS_PER_STEP or position - start >= _BYTES_PER_STEP:
                 return None, header.next_offset
     return None, upper_offset
 
@@ -91,12 +94,13 @@ def latest_batch(
         if start_offset <= segment.max_timestamp_offset < upper_offset:
             best = _later(segment, segment.position_of(segment.max_timestamp_offset), None, best)
             continue
-        for position, header in segment.headers(segment.position_of(floor)):
+        start = segment.position_of(floor)
+        for position, header in segment.headers(start):
             if header.base_offset >= upper_offset:
                 return best, upper_offset
             best = _later(segment, position, header, best)
             headers += 1
-            if headers == _HEADERS_PER_STEP:
+            if headers == _HEADERS_PER_STEP or position - start >= _BYTES_PER_STEP:
                 return best, header.next_offset
     return best, upper_offset
 

@@ -110,6 +110,7 @@ class LogManager:
         self._clock_offset_ms = self._read_clock_offset_ms()
         self._root = root
         self._files = FileCache(disk, max_open_files, whole_disk=True)
+        self.cold_reads = self._files.cold_reads
         self._producer_expiration_ms = producer_expiration_ms
         self._in_background = in_background or (lambda job: job())
         self._recovery_points: dict[TopicPartition, int] = {}

@@ -27,12 +27,14 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.record_times import is_older, read_hidden_times
+from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.wire.batch import NO_TIMESTAMP
 
 if TYPE_CHECKING:
@@ -63,6 +65,22 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
         if count == 0:
             return 0
     return _remove_first(log, count)
+
+
+async def load_timestamps(log: Log, now_ms: int) -> None:
+    """Load the timestamps that retention compares, so that it reads no index on the event loop. Segments keep them."""
+
+    def load() -> None:
+        retention_ms = log.config.retention_ms if log.tier is None else log.config.local_retention[0]
+        for segment in log.segments if retention_ms >= 0 and not log.config.only_compact else ():
+            if segment.max_timestamp >= now_ms - retention_ms:
+                break
+        if log.active.size:
+            log.active.load_first_timestamp()
+
+    if not log.failed:
+        with suppress(CorruptBatch, KafkaError):  # retention reports the errors of the segments that it needs
+            await log.when_cached(load)
 
 
 def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
@@ -221,6 +239,7 @@ class LocalRetention:
         logs = tuple(self._logs)
         self._log_count = len(logs)
         for log in [log for log in logs if may_delete_released(log, now_ms)]:
+            await load_timestamps(log, now_ms)
             # Another task may have closed or swept the log during the pause.
             if not may_delete_released(log, now_ms):
                 continue

@@ -22,6 +22,7 @@ closed, because an index can always be rebuilt from its segment. Lookups search 
 near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
 
 Appends and reads use the disk directly. Every other change to a file is a step of the log's `FileChanges`.
+Inside `with cold_reads:`, any method that reads may raise `ColdRead`, and can then be called again.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.log.changes import FileChanges
+from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.files import ClosedFile, write_file
 from strandline_broker.log.index_file import IndexFile
 from strandline_broker.log.names import (
@@ -57,7 +59,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.damage import DamagedRange
     from strandline_broker.log.files import FileCache
-    from strandline_broker.seams.disk import Buffer, Disk, File
+    from strandline_broker.seams.disk import Buffer, Disk, File, ReadableFile
 
 logger = logging.getLogger(__name__)
 NO_TIMESTAMP = -1
@@ -65,6 +67,7 @@ MAX_RELATIVE_OFFSET = (1 << 31) - 1
 MAX_POSITION = (1 << 31) - 1
 MAX_OFFSET = (1 << 63) - 1
 _unpack_timestamp = struct.Struct(">q").unpack_from
+_NEVER = -2
 _MAX_MARKS = 256
 _MAX_HINTS = 128
 MAX_SHARED_READ_BYTES = 4096
@@ -125,6 +128,7 @@ class Segment:
     __slots__ = (
         "_allocate_at",
         "_allocated",
+        "_append_tick",
         "_changes",
         "_expected_bytes",
         "_file",
@@ -134,7 +138,9 @@ class Segment:
         "_max_timestamp",
         "_max_timestamp_offset",
         "_offset_index",
+        "_recent_from",
         "_suffix",
+        "_tick_position",
         "_time_index",
         "_trim_lock",
         "_unchecked_entries",
@@ -200,6 +206,10 @@ class Segment:
         self._allocate_at = _ALLOCATE_FROM_BYTES
         # Keeps appends from resuming while a thread frees the preallocated blocks, which would cut the new records off.
         self._trim_lock = threading.Lock()
+        # The tick of the last append (`log.cold_reads`), and the position at which the appends of that tick began.
+        self._append_tick, self._tick_position = _NEVER, 0
+        # The bytes from this position on were written in that tick or the one before.
+        self._recent_from = 0
         self.size = 0
         self.next_offset = base_offset
         self.max_next_offset = base_offset + MAX_RELATIVE_OFFSET + 1
@@ -213,8 +223,8 @@ class Segment:
         """Replaced when stored batches change, so that a thread's outdated result is dropped."""
         self.marks: dict[int, int] = {}
         self.hints: dict[int, int] = {}
-        self.shared_read: tuple[int, int, FileSlice] | None = None
-        """The first offset, the upper offset and the result of the newest small read. See `share_read`."""
+        self.shared_read: tuple[int, int, FileSlice, int] | None = None
+        """The first offset, the upper offset, the result and the tick of the newest small read. See `share_read`."""
         # Kafka's jitter is random. A hash of the path also spreads the partitions, and is deterministic.
         jitter = min(config.segment_jitter_ms, config.roll_ms)
         self._jitter_ms = zlib.crc32(self.path.encode()) % jitter if jitter > 0 else 0
@@ -241,7 +251,11 @@ class Segment:
     @property
     def file_to_send(self) -> File:
         """The log file, for a response that holds it until it is sent. See `FileCache.open_to_send`."""
-        return self._file or self._files.open_to_send(self.path)
+        if self._file is not None:
+            return self._file
+        if self._files.cold_reads.tick - self._append_tick > 1:
+            self._files.require_name(self.path)
+        return self._files.open_to_send(self.path)
 
     @property
     def unsynced_file(self) -> File | ClosedFile:
@@ -339,12 +353,18 @@ class Segment:
                 len(times) > 0 or not self._has_timestamp()
             )
         self._indexes_loaded = True
-        if is_valid and self.size and len(times):
-            is_valid = self._confirms(*times.last_entry)
+        try:
+            if is_valid and self.size and len(times):
+                is_valid = self._confirms(*times.last_entry)
+            if not is_valid:
+                self.require_cached(0, self.size)
+        except (ColdRead, OSError):
+            self._indexes_loaded = False  # the next use starts again
+            raise
         if not is_valid and self.size:
             logger.warning("%s: missing or inconsistent index, rebuilding it", self.path)
             try:
-                self._build_indexes()
+                self._files.cold_reads.run_waiting(self._build_indexes)
             except CorruptBatch as error:
                 logger.error("%s; the rest of the segment cannot be read", error)
             except OSError:
@@ -367,9 +387,7 @@ class Segment:
             header = self.header_at(position)
         except CorruptBatch:
             return True
-        return header.max_timestamp == timestamp or not crc_ok(
-            memoryview(self.file.pread(header.size, position))
-        )
+        return header.max_timestamp == timestamp or not crc_ok(memoryview(self.pread(header.size, position)))
 
     def replace_indexes(
         self, offsets: list[IndexEntry], times: list[IndexEntry], largest: IndexEntry
@@ -573,6 +591,9 @@ class Segment:
         except OSError:
             self._restore(file, position)
             raise
+        if (tick := self._files.cold_reads.tick) != self._append_tick:
+            self._recent_from = self._tick_position if tick == self._append_tick + 1 else position
+            self._append_tick, self._tick_position = tick, position
         if position == 0:
             self.first_timestamp = batches[0][3]
             self.update_roll_limits()
@@ -752,9 +773,32 @@ class Segment:
 
     # -- reading ---------------------------------------------------------------------------------------------
 
+    def require_cached(self, position: int, length: int) -> None:
+        """Raise ColdRead if the caller must not wait for the disk and a read of this range would. Raises DiskError.
+
+        Bytes that were written in the last seconds count as cached, so readers at the log end make no system call here.
+        """
+        cold_reads = self._files.cold_reads
+        if position >= self._recent_from and cold_reads.tick - self._append_tick <= 1:
+            return
+        if cold_reads.must_not_wait:
+            if self._file is None:
+                self._files.require_name(self.path)
+            cold_reads.require_range(self.file, position, min(length, self.size - position))
+
+    def pread(self, length: int, offset: int) -> bytes:
+        """Read up to `length` bytes at a position of the log file. Raises DiskError."""
+        self.require_cached(offset, length)
+        return self.file.pread(length, offset)
+
+    @property
+    def _scanned(self) -> ReadableFile:
+        """What a scan reads. A scan in a thread holds the file, because the segment may be deleted meanwhile."""
+        return self if self._files.cold_reads.must_not_wait else self.file
+
     def header_at(self, position: int) -> BatchHeader:
         """Read the header of the batch at a position. Raises CorruptBatch."""
-        data = self.file.pread(HEADER_SIZE, position)
+        data = self.pread(HEADER_SIZE, position)
         if len(data) < HEADER_SIZE:
             raise CorruptBatch(self.path, position, "the file ends within a batch header")
         header = read_header(data)
@@ -766,12 +810,12 @@ class Segment:
         return (
             self._headers_until_damage(position)
             if self.damage
-            else iter_headers(self.file, position, self.size)
+            else iter_headers(self._scanned, position, self.size)
         )
 
     def _headers_until_damage(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
         damaged = next((damaged for damaged in self.damage if damaged.end > position), None)
-        yield from iter_headers(self.file, position, damaged.start if damaged is not None else self.size)
+        yield from iter_headers(self._scanned, position, damaged.start if damaged is not None else self.size)
         if damaged is not None:
             raise CorruptBatch(
                 self.path, damaged.start, f"{damaged.records} are damaged and not repaired yet"
@@ -780,9 +824,9 @@ class Segment:
     def intact_headers(self, position: int = 0) -> Iterator[tuple[int, BatchHeader]]:
         """Like `headers`, but skip the damaged ranges. A caller that serves records must not skip any."""
         for damaged in self.damage:
-            yield from iter_headers(self.file, position, damaged.start)
+            yield from iter_headers(self._scanned, position, damaged.start)
             position = max(position, damaged.end)
-        yield from iter_headers(self.file, position, self.size)
+        yield from iter_headers(self._scanned, position, self.size)
 
     def position_of(self, offset: int) -> int:
         """Return the position of the first batch that ends at or above `offset`, or `size` if there is none.
@@ -809,10 +853,11 @@ class Segment:
         elif start and not self._has_batch_at(indexed, start):
             # Either the index or the segment is corrupt. Scan the segment first, because a rebuild would stop at a corrupt
             # batch and lose the valid index entries after it.
+            self.require_cached(0, self.size)
             for _ in self.intact_headers():
                 pass
             logger.warning("%s: the index is wrong about offset %d, rebuilding it", self.path, indexed)
-            self._build_indexes()
+            self._files.cold_reads.run_waiting(self._build_indexes)
             _, start = self._offset_index.lookup(offset)
         for position, header in self.intact_headers(start):
             if header.base_offset + header.last_offset_delta >= offset:
@@ -839,9 +884,10 @@ class Segment:
         Followers and consumers at the log end all read the same batches, and a shared slice reads its bytes only once. It
         is kept only while the segment holds its file, so the limit on open files also limits this cache.
         """
-        found = FileSlice(self.file_to_send, start, length)
+        found = FileSlice(self._file or self.file_to_send, start, length)
+        self.require_cached(start, length)
         if self._file is not None and not self.damage:
-            self.shared_read = (offset, upper_offset, found)
+            self.shared_read = (offset, upper_offset, found, self._files.cold_reads.tick)
         return found
 
     def forget_shared_read(self) -> None:
@@ -964,6 +1010,7 @@ class SparseIndex(IndexFile[IndexEntry]):
 
     def load(self) -> bool:
         """Load the size of the index file. Return False if the file is missing or corrupt and must be rebuilt."""
+        self._files.require_name(self.path)
         try:
             size = self._files.open(self.path).size()
         except FileNotFoundError:
@@ -993,7 +1040,7 @@ class SparseIndex(IndexFile[IndexEntry]):
     def _load_block(self, start: int, end: int) -> None:
         """Read the entries `[start, end)` of the file."""
         size = self.entry_format.size
-        data = self._files.open(self.path).pread((end - start) * size, start * size)
+        data = self._files.read(self.path, (end - start) * size, start * size)
         if len(data) != (end - start) * size:
             raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
         self._block, self._block_start, self._block_end = data, start, end
@@ -1013,7 +1060,7 @@ class SparseIndex(IndexFile[IndexEntry]):
     def to_bytes(self) -> bytes:
         """Return the complete index in its file format, including buffered entries. Raises DiskError."""
         size = self._stored * self.entry_format.size
-        stored = self._files.open(self.path).pread(size, 0) if size else b""
+        stored = self._files.read(self.path, size, 0) if size else b""
         if len(stored) != size:
             raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
         return stored + self._encode(self._tail)
@@ -1044,10 +1091,9 @@ class SparseIndex(IndexFile[IndexEntry]):
         ):
             low, high = start, end
         elif high > _BLOCK_ENTRIES:
-            file = self._files.open(self.path)
             while high - low > _BLOCK_ENTRIES:
                 middle = (low + high) >> 1
-                data = file.pread(size, middle * size)
+                data = self._files.read(self.path, size, middle * size)
                 if len(data) != size:
                     raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
                 if unpack(data)[column] <= limit:

@@ -112,7 +112,7 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
         found: list[AbortedTransaction] = []
         if start < stored:
             size = (stored - start) * _ENTRY.size
-            data = self._files.open(self.path).pread(size, start * _ENTRY.size)
+            data = self._files.read(self.path, size, start * _ENTRY.size)
             if len(data) != size:
                 raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
             try:
@@ -123,7 +123,7 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
 
     def unchecked_entries(self) -> list[AbortedTransaction]:
         """Return all entries for a verification. An entry of an unknown version matches no marker. Raises DiskError."""
-        data = self._files.open(self.path).pread(self._stored * _ENTRY.size, 0) if self._stored else b""
+        data = self._files.read(self.path, self._stored * _ENTRY.size, 0) if self._stored else b""
         rows = _ENTRY.iter_unpack(data.ljust(self._stored * _ENTRY.size, b"\xff"))
         return [AbortedTransaction(row[1] if row[0] == 0 else -1, *row[2:]) for row in rows] + self._tail
 

@@ -73,12 +73,13 @@ async def verify_range(
     files: Mapping[Segment, ReadableFile] | None = None,
 ) -> bool:
     """Like `verify_segment`, for all segments that overlap `[start_offset, end_offset)`."""
-    first = log.segment_of(start_offset)
-    seen = SeenTransactions(is_complete=first == 0)
     try:
-        markers = [entry.last_offset for entry in log.aborted_transactions(start_offset, end_offset)]
+        aborted = await log.when_cached(partial(log.aborted_transactions, start_offset, end_offset))
+        markers = [entry.last_offset for entry in aborted]
     except KafkaError:
         markers = [log.end_offset]  # an index cannot be decoded
+    first = log.segment_of(start_offset)
+    seen = SeenTransactions(is_complete=first == 0)
     last_needed = max([end_offset - 1, *markers])
     for segment in log.segments[first:]:
         # The abort entry of a transaction is in the segment of its marker.
@@ -110,7 +111,15 @@ async def check_segment(
     def is_unchanged() -> bool:
         return not log.failed and segment in log.segments and version == (log.sync_round, segment.patch_count)
 
-    check = SegmentCheck(log, segment, seen, file or segment.file)
+    def begin() -> SegmentCheck | None:
+        if not is_unchanged():
+            return None
+        segment.require_cached(0, 0)
+        return SegmentCheck(log, segment, seen, file or segment.file)
+
+    check = await log.files.cold_reads.run(begin)
+    if check is None:
+        return False
     try:
         while check.position < check.size and is_unchanged():
             before = check.position

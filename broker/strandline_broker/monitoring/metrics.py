@@ -434,6 +434,18 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.file_worker.pending,
     ),
     _Row(
+        "strandline_log_cold_reads",
+        _COUNTER,
+        "File ranges that threads have read from the volume, because a reader did not find them in the page cache.",
+        lambda broker: broker.logs.cold_reads.finished_loads,
+    ),
+    _Row(
+        "strandline_log_pending_cold_reads",
+        _GAUGE,
+        "File ranges that readers are waiting for, because they are not in the page cache.",
+        lambda broker: broker.logs.cold_reads.pending,
+    ),
+    _Row(
         "strandline_log_late_rolls",
         _COUNTER,
         "Times that a segment was due to roll while no file was ready for the next one.",

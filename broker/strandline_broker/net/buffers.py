@@ -479,6 +479,17 @@ class SendQueue:
         self.size = 0
         self.in_files = 0
 
+    def next_ranges(self, quantum: int) -> list[FileSlice]:
+        """Return the file ranges that the next `send` may read."""
+        ranges = []
+        for part in self.parts:
+            if type(part) is FileSlice:
+                ranges.append(part)
+            quantum -= len(part)
+            if quantum <= -_MAX_GATHERED_BYTES:
+                break
+        return ranges
+
     def send(self, stream: Stream, quantum: int) -> bool:
         """Send as much as the stream accepts, up to about `quantum` bytes. Return whether everything was sent.
 

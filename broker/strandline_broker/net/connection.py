@@ -72,6 +72,7 @@ from strandline_broker.net.buffers import (
 )
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason, Durations, NetMetrics
+from strandline_broker.seams.disk import FileSlice
 from strandline_broker.seams.network import Address, Stream
 
 _TLS_HANDSHAKE = 0x16
@@ -89,6 +90,8 @@ THROTTLED = 128
 HELD = 256
 # How long to wait for the client to close the connection after the last response was sent.
 _LINGER_S = 0.5
+# After this time, the kernel may have evicted the records of a response that is still unsent.
+_RELOAD_AFTER_S = 1.0
 _LINGERING = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
 
 _unpack_length = struct.Struct(">i").unpack_from
@@ -102,6 +105,10 @@ _LOG_LEVELS = {
     CloseReason.IDLE: logging.INFO,
     CloseReason.SEND_FAILED: logging.ERROR,
 }
+
+
+Reload = Callable[[list[FileSlice], Callable[[], None]], bool]
+"""See `ColdReads.reload`."""
 
 
 class RequestHandler(Protocol):
@@ -232,6 +239,7 @@ class Connection:
         "_reported_unsent_bytes",
         "_stream",
         "_writing",
+        "_writing_since",
         "client_id",
         "client_software",
         "context",
@@ -260,6 +268,7 @@ class Connection:
         self._blocked = 0
         self._reading = False
         self._writing = False
+        self._writing_since = 0.0
         self._collected = False
         self._closed = False
         self._lingering = False
@@ -731,7 +740,7 @@ class Connection:
                 if self._queued_bytes or self._reported_unsent_bytes:
                     self._count_unsent()
                 return
-            self._writing = True
+            self._writing, self._writing_since = True, self._last_active
             self._stream.set_writer(self._on_writable)
         self._count_unsent()
 
@@ -745,6 +754,8 @@ class Connection:
 
     def _on_writable(self) -> None:
         try:
+            if self._outbox.in_files and self._pause_if_evicted():
+                return
             if self._send() and not self._closed:
                 self._writing = False
                 self._stream.set_writer(None)
@@ -752,6 +763,26 @@ class Connection:
                 self._count_unsent()
         except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
+
+    def _pause_if_evicted(self) -> bool:
+        """Stop sending to a slow reader until its next records are in the page cache again. Return whether it stopped."""
+        hub = self._hub
+        if hub.reload is None or hub.now() - self._writing_since < _RELOAD_AFTER_S:
+            return False
+        try:
+            is_loading = hub.reload(
+                self._outbox.next_ranges(hub.limits.send_quantum_bytes), self._resume_sending
+            )
+        except OSError as error:
+            self._tear_down(CloseReason.SEND_FAILED, str(error))
+            return True
+        if is_loading:
+            self._stream.set_writer(None)
+        return is_loading
+
+    def _resume_sending(self) -> None:
+        if not self._closed:
+            self._stream.set_writer(self._on_writable)
 
     def _send(self) -> bool:
         """Send from the outbox. Return True if everything was sent or the connection has closed."""
@@ -963,6 +994,7 @@ class Hub:
         "now",
         "pool",
         "receive_buffer",
+        "reload",
         "removed",
         "unauthenticated",
         "unflushed",
@@ -977,6 +1009,7 @@ class Hub:
         metrics: NetMetrics,
         removed: Callable[[Connection], None],
         audit: AuditLog | None = None,
+        reload: Reload | None = None,
     ) -> None:
         self.loop = loop
         self.now = loop.time
@@ -987,6 +1020,7 @@ class Hub:
         self.burst_range = range(limits.max_requests_per_burst)
         self.metrics = metrics
         self.audit = audit
+        self.reload = reload
         self.removed = removed
         self.log = RateLimitedLog(logging.getLogger("strandline_broker.net"), loop.time)
         # Clients, brokers and unauthenticated connections have separate pools. The last is sized for its connection limit.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from strandline_broker.audit import Actor, AuditLog
-from strandline_broker.net.connection import Connection, Hub, Listener, RequestHandler
+from strandline_broker.net.connection import Connection, Hub, Listener, Reload, RequestHandler
 from strandline_broker.net.limits import Limits
 from strandline_broker.net.metrics import CloseReason, NetMetrics
 from strandline_broker.net.tls import (
@@ -72,12 +72,13 @@ class Server:
         *,
         metrics: NetMetrics | None = None,
         audit: AuditLog | None = None,
+        reload: Reload | None = None,
     ) -> None:
         self.limits = limits or Limits()
         self.metrics = metrics or NetMetrics()
         self._network = network
         self._loop = asyncio.get_running_loop()
-        self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit)
+        self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit, reload)
         self._open: dict[str, _Open] = {}
         # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
         self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}

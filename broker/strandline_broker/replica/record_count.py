@@ -12,6 +12,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.replica.remote import RemoteError
 from strandline_broker.wire.batch import iter_batches
@@ -32,6 +33,8 @@ _MAX_PLAIN_BATCHES: Final = 16
 _MAX_REMOTE_OFFSETS: Final = 1_000
 """The bucket is read only for a consumer that is at most this far before the local log."""
 _REMOTE_BYTES: Final = 256 << 10
+_COLD_BYTES: Final = 1 << 20
+"""After this many bytes, a count ends at the first batch that is not in the page cache."""
 
 
 class RecordCount(NamedTuple):
@@ -55,7 +58,7 @@ async def count_records(
             if log.start_offset - start > _MAX_REMOTE_OFFSETS:
                 return RecordCount(0, start)
             return await _count_remote(tier.loaded(), start, max_batches)
-        return _count_local(log, start, stable_offset, max_batches)
+        return await log.when_cached(lambda: _count_local(log, start, stable_offset, max_batches))
     except (CorruptBatch, DecodeError, OSError, RemoteError) as error:
         raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
 
@@ -72,12 +75,17 @@ def _count_local(log: Log, start: int, stable_offset: int, max_batches: int) -> 
         return RecordCount(0, start)
     headers: list[BatchHeader] = []
     end, plain = stable_offset, 0
-    for header in takewhile(lambda batch: batch.base_offset < stable_offset, _headers(log, start)):
-        headers.append(header)
-        plain = 0 if header.is_transactional or log.config.compact else plain + 1
-        if len(headers) >= max_batches or plain >= _MAX_PLAIN_BATCHES:
-            end = header.next_offset
-            break
+    try:
+        for header in takewhile(lambda batch: batch.base_offset < stable_offset, _headers(log, start)):
+            headers.append(header)
+            plain = 0 if header.is_transactional or log.config.compact else plain + 1
+            if len(headers) >= max_batches or plain >= _MAX_PLAIN_BATCHES:
+                end = header.next_offset
+                break
+    except ColdRead:
+        if sum(header.size for header in headers) < _COLD_BYTES:
+            raise
+        end = headers[-1].next_offset
     aborted = log.aborted_transactions(start, end) if any(batch.is_transactional for batch in headers) else ()
     return RecordCount(_visible_records(headers, start, aborted), end)
 

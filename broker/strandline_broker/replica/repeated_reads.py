@@ -11,6 +11,7 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.errors import KafkaError
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.seams.threads import sharing_gil
 
@@ -73,12 +74,16 @@ class RepeatedReads:
         self._fetches.pop((log.directory, offset), None)
         if log.failed:
             return
-        segment = log.segments[log.segment_of(offset)]
+
+        def locate() -> tuple[ReadableFile, int, int]:
+            segment = log.segments[log.segment_of(offset)]
+            position = segment.position_of(offset)
+            segment.require_cached(position, 0)
+            return segment.file, position, segment.size
+
         try:
-            await self._loop.run_in_executor(
-                self._executor, _verify, segment.file, segment.position_of(offset), segment.size
-            )
-        except (CorruptBatch, OSError) as error:
+            await self._loop.run_in_executor(self._executor, _verify, *await log.when_cached(locate))
+        except (CorruptBatch, KafkaError, OSError) as error:
             logger.info("%s: a consumer keeps fetching offset %d: %s", log.directory, offset, error)
             if not log.failed:
                 log.report_damage(offset)

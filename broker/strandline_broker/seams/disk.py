@@ -12,6 +12,7 @@ The durability contract is the weakest that POSIX allows:
 
 The event loop may open existing files, read them and append to them. Only threads may create, preallocate, rename,
 truncate, sync or delete (design section 6.5). `SimDisk` fails the test in which a broker's event loop makes such a call.
+`log.cold_reads` uses `is_cached` and `load`, so that the event loop reads only what is in memory.
 """
 
 from __future__ import annotations
@@ -71,6 +72,10 @@ class File(ReadableFile, Protocol):
         """Read into `buffer`; return the number of bytes read, 0 at the end of the file."""
         ...
 
+    def is_cached(self, offset: int, length: int) -> bool:
+        """Return whether reading a range is known not to wait for the disk. Only the event loop may call this."""
+        ...
+
     def pwrite(self, data: Buffer, offset: int) -> None:
         """Overwrite bytes in place (index files, preallocated headers)."""
         ...
@@ -102,6 +107,14 @@ class Disk(Protocol):
 
     def open(self, path: str, *, create: bool = False) -> File:
         """Open for reading and appending. Raises FileNotFoundError unless `create`."""
+        ...
+
+    def is_cached(self, path: str) -> bool:
+        """Return whether opening a file is known not to wait for the disk."""
+        ...
+
+    def load(self, path: str, offset: int, length: int) -> None:
+        """Bring a file's name and a range of it into the kernel's caches. Blocks. Raises FileNotFoundError, DiskError."""
         ...
 
     def exists(self, path: str) -> bool:

@@ -14,10 +14,11 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
 
+from strandline_broker.seams import system
 from strandline_broker.seams.disk import Buffer, DiskError
 from strandline_broker.seams.shrinking import shrink
 
@@ -57,11 +58,12 @@ def _disk_error(error: OSError, path: str) -> DiskError:
 class LocalFile:
     """An open file; see `disk.File`. Only one object at a time may append to a path."""
 
-    __slots__ = ("_fd", "_open", "_size", "path")
+    __slots__ = ("_fd", "_open", "_probe", "_size", "path")
 
     def __init__(self, fd: int, path: str, open_descriptors: set[int]) -> None:
         """`fd` stays in `open_descriptors` until it is closed. Set updates are atomic, so any thread may close a file."""
         self._fd = fd
+        self._probe: system.PageProbe | None = None
         self._open = open_descriptors
         open_descriptors.add(fd)
         self._size = os.fstat(fd).st_size
@@ -70,6 +72,7 @@ class LocalFile:
     def __del__(self) -> None:
         # The last close of a deleted file frees its blocks, and the last reference is often a response on the event loop.
         if self._fd >= 0 and self._is_deleted():
+            self._close_probe()
             _to_close.put((self._fd, self._open))
         else:
             self.close()
@@ -159,6 +162,17 @@ class LocalFile:
         except OSError as error:
             raise _disk_error(error, self.path) from error
 
+    def is_cached(self, offset: int, length: int) -> bool:
+        """See `disk.File.is_cached`."""
+        if self._probe is None:
+            self._probe = system.PageProbe(self._fd)
+        return self._probe.is_cached(offset, offset + length)
+
+    def _close_probe(self) -> None:
+        probe, self._probe = self._probe, None
+        if probe is not None:
+            probe.close()
+
     def pwrite(self, data: Buffer, offset: int) -> None:
         """Overwrite bytes in place."""
         view = memoryview(data)
@@ -197,6 +211,7 @@ class LocalFile:
         fd = self._fd
         if fd >= 0:
             self._fd = -1
+            self._close_probe()
             self._open.discard(fd)
             os.close(fd)
 
@@ -237,6 +252,17 @@ class LocalDisk:
             raise
         except OSError as error:
             raise _disk_error(error, path) from error
+
+    def is_cached(self, path: str) -> bool:
+        """See `disk.Disk.is_cached`."""
+        return system.is_name_cached(self._path(path))
+
+    def load(self, path: str, offset: int, length: int) -> None:
+        """See `disk.Disk.load`."""
+        with closing(self.open(path)) as file:
+            if length:
+                system.advise_read(file.fileno(), offset, length)
+                file.pread(length, offset)
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory exists at `path`."""

@@ -49,6 +49,7 @@ from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.record_times import has_unread_times, is_reading_times
+from strandline_broker.log.retention import load_timestamps
 from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
 from strandline_broker.problems import Kind
@@ -232,6 +233,7 @@ class Broker:
         self.logs.request_sync = self.flusher.request
         self.logs.retention_delay_ms = self._retention_delay_ms
         self.file_worker = FileWorker(self._loop, self.disk_threads.changes, on_failed=self._sync_failed)
+        self.logs.cold_reads.start(self.disk_threads.reads)
         self.logs.request_changes = self.file_worker.request
         self._spare_supply = SpareSupply(self._loop, self.disk_threads.spares, self.logs.spares)
 
@@ -508,7 +510,13 @@ class Broker:
         self._dispatcher.mirrored = AppendMirroredHandler(
             self, self.replicas, self.disk_watch.pressure, handlers.produce.failures
         )
-        self.server = Server(self._network, self._dispatcher, config.net_limits(), audit=self.audit)
+        self.server = Server(
+            self._network,
+            self._dispatcher,
+            config.net_limits(),
+            audit=self.audit,
+            reload=self.logs.cold_reads.reload,
+        )
         if self.tiering is not None:
             self._guard_bucket(self.tiering)
             self._create_points(self.tiering)
@@ -688,7 +696,9 @@ class Broker:
         # With `flush: Replicated`, no producer waits for a sync, and one sync may write a whole segment.
         awaits_syncs = self.config.flush == "Fsync"
         deadline = DiskDeadline(
-            awaited=lambda: steps.awaited() + (flusher.awaited() if awaits_syncs else []),
+            awaited=lambda: (
+                steps.awaited() + self.logs.cold_reads.awaited() + (flusher.awaited() if awaits_syncs else [])
+            ),
             other_jobs=lambda: [*threads.unfinished_jobs(), *flusher.awaited(), *flusher.shared_syncs.copy()],
             write_trial=lambda: self._loop.run_in_executor(
                 threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE
@@ -698,6 +708,7 @@ class Broker:
         await deadline.run(lambda: self._note_deadline(is_stalled=deadline.is_stalled))
 
     def _note_deadline(self, *, is_stalled: bool) -> None:
+        self.logs.cold_reads.advance_tick()
         self.storage.set_stalled(is_stalled)
         if is_stalled:
             self.problems.report(Kind.DISK_STALLED, "a write to the volume has missed its deadline")
@@ -814,6 +825,7 @@ class Broker:
         if clean and self.replicas.may_be_resumed:
             await self.disk_threads.run(self._volume.mark_clean_stop)
         await self._registration.release(self._stamp)
+        self.logs.cold_reads.stop()
         self.disk_threads.shutdown()
         logger.info("broker %d stopped %s", self.config.broker_id, "cleanly" if clean else "with errors")
 
@@ -968,6 +980,8 @@ class Upkeep:
     async def _sweep_logs(self, logs: list[Log]) -> None:
         for start in range(0, len(logs), _LOGS_PER_SWEEP):
             group = logs[start : start + _LOGS_PER_SWEEP]
+            for log in group:
+                await load_timestamps(log, self._clock.now_ms())
             unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, group)
             for log in unsynced:
                 log.sync_soon()

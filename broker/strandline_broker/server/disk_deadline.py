@@ -5,12 +5,12 @@ acknowledge nothing. Once a second, this module looks at what the threads are wa
 
 | observation | conclusion |
 |---|---|
-| one sync or step, or a whole queue of them, has not advanced for the deadline | the disk has stalled |
+| one sync, step or cold read, or a whole queue of them, has not advanced for the deadline | the disk has stalled |
 | a job of another disk thread has run for a second, or the event loop was blocked for that long | a trial write starts |
 | the trial write has not finished within the deadline | the disk has stalled |
 
 Other jobs, such as the recovery of a log or a sync that no producer waits for, may rightly take long, which is why a
-trial decides. An event loop that stays blocked in an append or a read stops renewing the Lease instead.
+trial decides. An event loop that stays blocked in an append stops renewing the Lease instead.
 
 If most brokers have stalled, the storage that they share is slow and a handover does not help. They then raise their
 deadline above the time that a write takes, and return. The deadline falls again with the time of the trial writes.

@@ -252,8 +252,14 @@ class SegmentUploader:
             self._pause(PAUSE_S)
 
     async def _position_of(self, log: Log, segment: Segment, offset: int) -> int:
-        try:
+        def locate() -> int:
+            if segment not in log.segments:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} has changed")
+            segment.require_cached(0, 0)
             return segment.position_of(offset)
+
+        try:
+            return await log.when_cached(locate)
         except CorruptBatch:
             await self._verify(log, segment)  # reports the damage
             raise

@@ -36,6 +36,7 @@ from tests.simulation.loop import process_on_event_loop
 from strandline_broker.seams.disk import Buffer, DiskError
 
 SECTOR_BYTES = 512
+PAGE_BYTES = 4096
 
 
 class _Fate(Enum):
@@ -72,18 +73,28 @@ class Inode:
     A pending change is (offset, bytes) for a write and (length, None) for a truncation.
     """
 
-    __slots__ = ("data", "durable", "pending")
+    __slots__ = ("cold_pages", "data", "durable", "is_name_cold", "pending")
 
     def __init__(self, content: bytes | bytearray = b"") -> None:
         self.data = bytearray(content)
         self.durable = bytearray(content)
         self.pending: list[tuple[int, bytes | None]] = []
+        self.cold_pages: set[int] = set()
+        """The pages that are not in the page cache."""
+        self.is_name_cold = False
 
     def write(self, offset: int, data: bytes) -> None:
         """Write at an offset, and fill any gap with zeros."""
         if data:
             _apply(self.data, offset, data)
             self.pending.append((offset, data))
+            if self.cold_pages:
+                self.cold_pages.difference_update(self.pages(offset, len(data)))
+
+    def pages(self, offset: int, length: int) -> range:
+        """Return the numbers of the pages that a read of this range touches."""
+        end = min(offset + length, len(self.data))
+        return range(offset // PAGE_BYTES, -(-end // PAGE_BYTES)) if offset < end else range(0)
 
     def flip(self, position: int, mask: int = 1) -> None:
         """Flip the bits of `mask` in one byte, as a faulty medium does."""
@@ -280,7 +291,7 @@ MUTATIONS = frozenset(
         "truncate",
     }
 )
-BLOCKING = (MUTATIONS - {"append"}) | {"allocate"}
+BLOCKING = (MUTATIONS - {"append"}) | {"allocate", "load"}
 """The operations that only threads may perform (design section 6.5)."""
 
 
@@ -349,13 +360,25 @@ class SimFile:
 
     def pread(self, length: int, offset: int) -> bytes:
         """Read up to `length` bytes."""
-        return bytes(self._use("pread").data[offset : offset + length])
+        return bytes(self._read(offset, length))
 
     def pread_into(self, buffer: bytearray | memoryview, offset: int) -> int:
         """Read into `buffer`; return the number of bytes."""
-        data = self._use("pread").data[offset : offset + len(buffer)]
+        data = self._read(offset, len(buffer))
         memoryview(buffer)[: len(data)] = data
         return len(data)
+
+    def _read(self, offset: int, length: int) -> bytearray:
+        inode = self._use("pread")
+        if inode.cold_pages and not inode.cold_pages.isdisjoint(inode.pages(offset, length)):
+            self._disk._note_cold_access(self.path)
+            inode.cold_pages.difference_update(inode.pages(offset, length))
+        return inode.data[offset : offset + length]
+
+    def is_cached(self, offset: int, length: int) -> bool:
+        """Return whether no page of the range is evicted."""
+        inode = self._inode
+        return not inode.cold_pages or inode.cold_pages.isdisjoint(inode.pages(offset, length))
 
     def pwrite(self, data: Buffer, offset: int) -> None:
         """Overwrite in place; on a full disk nothing is written beyond the end."""
@@ -392,13 +415,24 @@ class SimFile:
 class SimDisk:
     """An in-memory `Disk`. An instance represents one uptime, and `crash` and `kill` return the instance for the next."""
 
-    __slots__ = ("_faults", "_journal", "_off", "_root", "capacity", "on_operation", "operations")
+    __slots__ = (
+        "_faults",
+        "_journal",
+        "_off",
+        "_root",
+        "capacity",
+        "cold_on_loop",
+        "on_operation",
+        "operations",
+    )
 
     def __init__(self, *, capacity: int = DEFAULT_CAPACITY_BYTES) -> None:
         self.capacity = capacity
         self.on_operation: Callable[[int, str, str], None] | None = None
         """Called before every mutation with (count, name, path); PowerLoss raised by it stops the machine."""
         self.operations = 0
+        self.cold_on_loop: list[tuple[str, list[str]]] = []
+        """The path and the calling functions of each read or open for which an event loop has waited."""
         self._faults: list[_Fault] = []
         self._journal = Journal()
         self._off = False
@@ -444,6 +478,18 @@ class SimDisk:
     ) -> None:
         """Fail `times` calls of `operation` on paths that contain `path_part`, after `skip` successful calls."""
         self._faults.append(_Fault(operation, error, path_part, skip, times))
+
+    def evict(self, rng: random.Random | None = None) -> None:
+        """Drop all names and pages from the kernel's caches, or with `rng` about half of the pages."""
+        for _, inode in self.files():
+            inode.is_name_cold = True
+            pages = inode.pages(0, len(inode.data))
+            inode.cold_pages.update(page for page in pages if rng is None or rng.random() < 0.5)
+
+    def _note_cold_access(self, path: str) -> None:
+        if process_on_event_loop() is not None:
+            callers = [frame.f_code.co_qualname for frame, _ in traceback.walk_stack(None)]
+            self.cold_on_loop.append((path, callers))
 
     def clear_faults(self) -> None:
         """Remove all injected faults."""
@@ -514,7 +560,20 @@ class SimDisk:
             raise _error(errno.EISDIR, path)
         else:
             self._step("open", path)
+        if node.is_name_cold:
+            node.is_name_cold = False
+            self._note_cold_access(path)
         return SimFile(self, node, path)
+
+    def is_cached(self, path: str) -> bool:
+        """Return whether the file was opened since the last eviction."""
+        node = self._find(path)
+        return not (isinstance(node, Inode) and node.is_name_cold)
+
+    def load(self, path: str, offset: int, length: int) -> None:
+        """Bring a name and a range back into the caches."""
+        self._step("load", path)
+        self.open(path).pread(length, offset)
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory has this name."""

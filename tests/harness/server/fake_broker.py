@@ -81,7 +81,9 @@ def fake_broker(*partitions: Any) -> Any:
         loop_delay=LoopDelay(),
         loop_time=lambda: LoopTime(10.0, 2.5),
         file_worker=SimpleNamespace(pending=0),
-        logs=SimpleNamespace(spares=SimpleNamespace(misses=0)),
+        logs=SimpleNamespace(
+            cold_reads=SimpleNamespace(finished_loads=0, pending=0), spares=SimpleNamespace(misses=0)
+        ),
         replication=replication(),
         tasks=SimpleNamespace(failures={"Tiering.run": 2}),
         storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),

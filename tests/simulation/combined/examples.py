@@ -90,6 +90,7 @@ _DAMAGE = fixed_schedule(
 )
 _LOAD = fixed_schedule(
     step(0.5, "overload", broker=0),
+    step(3.0, "evict-pages", times=12, seed=1),
     step(9.0, "suspend", lasts=0.5, delays=[0.0, 1.0, 0.0]),
 )
 _ROLLBACKS = fixed_schedule(

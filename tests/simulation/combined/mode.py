@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import BucketDamage
+from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.dead_letters import DeadLetters
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
@@ -71,6 +72,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Flush,
     Status,
     Volumes,
+    ColdPages,
     Points,
     Suspension,
     Balancing,

@@ -16,6 +16,10 @@ finds fewer than `min_bytes` is parked, with its connection muted, until enough 
 fetch reads only the partitions that have changed (`api.fetch_watch`). Records that are only in the bucket are read by
 `replica.remote_reads`.
 
+Records that are not in the page cache are loaded by `log.cold_reads`. If they would be the first of the response, the fetch
+waits for them, even beyond its `max_wait_ms`, because Kafka returns local records to a fetch that does not wait. Otherwise
+the response omits them. Clients and sessions rotate their partitions, so each partition becomes the first (KIP-74).
+
 With isolation level 1 (read committed), a client receives and waits for records below the last stable offset only. The
 response lists the aborted transactions that overlap the records, and the client filters them out.
 """
@@ -30,6 +34,7 @@ from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, en
 from strandline_broker.api.fetch_watch import READ_COMMITTED, FetchWatch
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.cold_reads import MAX_LOADS_PER_FETCH, OVERDUE_TICKS, ColdRead, Load
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
@@ -60,6 +65,19 @@ _NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
 _ROW_START = 4
 _ROW_RECORDS = 7
 _FIRST_WITH_RACK = 11
+_MAX_DISK_WAIT_S = float(OVERDUE_TICKS)
+
+
+class _ColdScan:
+    """The cold reads that one pass over the partitions of a fetch has met."""
+
+    __slots__ = ("awaited", "count", "may_wait")
+
+    def __init__(self, *, may_wait: bool = True) -> None:
+        self.may_wait = may_wait
+        self.count = 0
+        self.awaited: Load | None = None
+        """The load of the response's first records. Once it is set, the pass only starts loads and takes no records."""
 
 
 class FetchOperation(Pending):
@@ -71,6 +89,7 @@ class FetchOperation(Pending):
         "connection",
         "correlation_id",
         "is_ready",
+        "load",
         "needs_full_scan",
         "reads",
         "request",
@@ -104,6 +123,8 @@ class FetchOperation(Pending):
         self.reads = reads
         self.available = available
         self.is_ready = False
+        self.load: Load | None = None
+        """The last load from the disk that the fetch has waited for."""
         self.needs_full_scan = True
         """False once records have woken an incremental fetch. Its watch then knows which partitions have them."""
 
@@ -156,6 +177,8 @@ class FetchHandler:
         self._parked: dict[Connection, FetchOperation] = {}
         self._deadlines: dict[Connection, Deadline] = {}
         self._ready: list[FetchOperation] = []
+        # Describes the latest call of `_read`. It is None if all records were in the page cache.
+        self._cold: _ColdScan | None = None
 
     @property
     def parked_count(self) -> int:
@@ -191,9 +214,12 @@ class FetchHandler:
                 watch = session.watch = FetchWatch(request.isolation_level)
             due = watch.targets_to_scan(request, session.targets, now)
         reads: list[RemoteRead] = []
+        self._cold = None
         topics, byte_count, must_respond = self._read(connection, request, session, due, version, reads)
-        if (
+        load = self._cold.awaited if self._cold is not None else None
+        if load is None and (
             byte_count >= request.min_bytes
+            or self._cold is not None
             or must_respond
             or request.max_wait_ms <= 0
             or not targets
@@ -209,9 +235,10 @@ class FetchHandler:
         if watch is None:
             watch = FetchWatch(request.isolation_level)
             watch.begin_full_scan(targets, now)
-        return self._park(
-            FetchOperation(self, connection, header, request, session, targets, watch, reads, byte_count)
+        operation = FetchOperation(
+            self, connection, header, request, session, targets, watch, reads, byte_count
         )
+        return self._park(operation) if load is None else self._park_for_disk(operation, load)
 
     def _metered(
         self,
@@ -269,17 +296,30 @@ class FetchHandler:
             partition = self._replicas.find(target.key, target.index)
             if partition is not None:
                 watch.subscribe(target, partition)
-        deadline = self._deadlines.get(connection)
-        if deadline is None:
-            deadline = self._deadlines[connection] = Deadline(self._loop, partial(self._expire, connection))
+        deadline = self._deadlines.get(connection) or self._add_deadline(connection)
         deadline.set(self._loop.time() + operation.request.max_wait_ms / 1000)
         return operation
+
+    def _park_for_disk(self, operation: FetchOperation, load: Load) -> Pending:
+        """Park a fetch until a load ends. All loads of one fetch share one deadline."""
+        connection = operation.connection
+        if operation.load is None:
+            deadline = self._deadlines.get(connection) or self._add_deadline(connection)
+            deadline.set(self._loop.time() + _MAX_DISK_WAIT_S)
+        operation.load, operation.needs_full_scan = load, True
+        load.waiters[operation] = partial(self._respond, operation)
+        self._parked[connection] = operation
+        return operation
+
+    def _add_deadline(self, connection: Connection) -> Deadline:
+        deadline = self._deadlines[connection] = Deadline(self._loop, partial(self._expire, connection))
+        return deadline
 
     def _expire(self, connection: Connection) -> None:
         """Complete the parked fetch, if there is one. A response leaves its deadline for the next fetch to replace."""
         operation = self._parked.get(connection)
         if operation is not None:
-            self._respond(operation)
+            self._respond(operation, None if operation.load is None else _ColdScan(may_wait=False))
 
     def ready(self, operation: FetchOperation) -> None:
         """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
@@ -292,11 +332,12 @@ class FetchHandler:
         for operation in ready:
             self._respond(operation)
 
-    def _respond(self, operation: FetchOperation) -> None:
+    def _respond(self, operation: FetchOperation, cold: _ColdScan | None = None) -> None:
         connection, request, session = operation.connection, operation.request, operation.session
         if self._parked.get(connection) is not operation:
             return
-        operation.since = self._loop.time()
+        if operation.load is None:  # the latency metric includes the wait for the disk
+            operation.since = self._loop.time()
         watch = operation.watch
         if operation.needs_full_scan:
             due = watch.begin_full_scan(operation.targets, self._clock.monotonic())
@@ -304,7 +345,11 @@ class FetchHandler:
             due = [*watch.changed]
         self._unpark(operation)
         version, correlation_id = operation.version, operation.correlation_id
+        self._cold = cold
         topics, byte_count, _ = self._read(connection, request, session, due, version, [], final=True)
+        if self._cold is not None and self._cold.awaited is not None:
+            self._park_for_disk(operation, self._cold.awaited)
+            return
         if self._quotas.on_fetch:
             response = self._metered(
                 connection, version, correlation_id, request, session, topics, byte_count
@@ -317,6 +362,8 @@ class FetchHandler:
 
     def _unpark(self, operation: FetchOperation, *, lost: bool = False) -> None:
         del self._parked[operation.connection]
+        if operation.load is not None:
+            operation.load.waiters.pop(operation, None)
         for read in operation.reads:
             self.remote_reads.remove_waiter(read, operation, lost=lost)
         if operation.watch.parked is operation:
@@ -491,7 +538,8 @@ class FetchHandler:
         `room` holds the bytes left in the response, and whether the response is still empty, in which case one oversized
         batch is allowed. Raises KafkaError.
         """
-        (left, is_first), offset = room, target.fetch_offset
+        (left, is_first), offset, cold = room, target.fetch_offset, self._cold
+        is_waiting = cold is not None and cold.awaited is not None
         committed = request.isolation_level == READ_COMMITTED
         if (
             offset < partition.log.start_offset
@@ -500,7 +548,7 @@ class FetchHandler:
         ):
             # A restored mirror has an open transaction in the bucket until the marker is copied again.
             end = partition.last_stable_offset if committed and partition.log.config.mirror_source else None
-            if end is not None and offset >= end:
+            if is_waiting or (end is not None and offset >= end):
                 return NO_RECORDS, []
             read = self._read_remote(
                 partition, target, request, reads, None if is_first else left, final=final
@@ -510,13 +558,29 @@ class FetchHandler:
                 if end is not None and end < partition.log.start_offset:
                     return _below(read.data, end), aborted
                 return read.data, aborted if committed else None
-        elif left > 0 or is_first:
+        elif (left > 0 or is_first) and (cold is None or cold.count < MAX_LOADS_PER_FETCH):
             max_bytes = left if left < target.max_bytes else target.max_bytes
-            found = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
-            if found is not None:
-                partition.log.note_consumed(offset)
-                return found, partition.aborted_transactions(offset, found) if committed else None
+            try:
+                with partition.log.files.cold_reads:
+                    records = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
+                    if records is not None and not is_waiting:
+                        overlapping = partition.aborted_transactions(offset, records) if committed else None
+                        partition.log.note_consumed(offset)
+                        return records, overlapping
+            except ColdRead as cold_read:
+                self._note_cold_read(partition, cold_read, is_first=is_first)
         return NO_RECORDS, [] if committed else None
+
+    def _note_cold_read(self, partition: Partition, read: ColdRead, *, is_first: bool) -> None:
+        """Decide whether the fetch waits for a load. Raises KafkaError if the disk takes too long."""
+        cold = self._cold = self._cold or _ColdScan()
+        if partition.log.files.cold_reads.is_overdue(read.load):
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(read))
+        cold.count += 1
+        if is_first and cold.awaited is None:
+            if not cold.may_wait:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(read))
+            cold.awaited = read.load
 
     def _read_remote(
         self,

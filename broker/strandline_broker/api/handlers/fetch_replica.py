@@ -6,7 +6,8 @@ progress, which advances the high watermark. The logs are compared first, and th
 
 *Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `HIGH_WATERMARK_DELAY_MS` if the follower has
 not received the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker.
-Both then resolve quickly even if nothing is written.
+Both then resolve quickly even if nothing is written. Records that are not in the page cache are left out until a thread
+has loaded them (`log.cold_reads`), so a partition that is being copied never delays the others.
 
 *Partitions to scan.* A follower keeps one fetch open for all its partitions on this broker, and most of them are idle most
 of the time. Each partition therefore notifies the `ReplicaFeed` of each follower connection when it has new records, a new
@@ -20,10 +21,12 @@ follower was last caught up. A feed has at most one entry per partition of its s
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.cold_reads import MAX_LOADS_PER_FETCH, ColdRead
 from strandline_broker.net.connection import Pending
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.compaction import note_catching_up
@@ -254,7 +257,8 @@ class _ReadResult:
     """The partial result of one fetch."""
 
     __slots__ = (
-        "byte_count", "is_incremental", "left", "must_respond", "now", "request", "session", "throttled", "topics",
+        "byte_count", "cold_count", "is_incremental", "left", "must_respond", "now", "request", "session",
+        "throttled", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -267,6 +271,8 @@ class _ReadResult:
         self.left = request.max_bytes if request.max_bytes < max_bytes else max_bytes
         """Record bytes that still fit in the response."""
         self.byte_count = 0
+        self.cold_count = 0
+        """The number of partitions whose records are being loaded from the disk."""
         self.topics: dict[TopicKey, list[Row]] = {}
         self.must_respond = False
         """Whether an error or a diverging log requires an immediate response."""
@@ -452,9 +458,9 @@ class ReplicaFetchHandler:
                             feed.joinable.pop(key, None)
                     found = None
                     if target.fetch_offset != partition.log.end_offset:
-                        found = self._records(reading, partition, target)
+                        found = self._records(feed, reading, partition, target)
                         if found is None:
-                            feed.changed[key] = None  # the response is full, or the partition is throttled
+                            feed.changed[key] = None  # no room in the response, throttled, or cold
                     target.checked_by = partition.leadership
                     row = _row(partition, target, found, self._clock, reading.is_incremental)
             except KafkaError as error:
@@ -466,7 +472,9 @@ class ReplicaFetchHandler:
         if joining:
             self._may_join(joining)
 
-    def _records(self, reading: _ReadResult, partition: Partition, target: FetchTarget) -> FileSlice | None:
+    def _records(
+        self, feed: ReplicaFeed, reading: _ReadResult, partition: Partition, target: FetchTarget
+    ) -> FileSlice | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         replica_id, limit = reading.request.replica_id, self._limit
         wait_s = self._throttled_s(partition, replica_id, reading.now)
@@ -475,12 +483,21 @@ class ReplicaFetchHandler:
             return None
         if reading.left <= 0:
             return None
+        if reading.cold_count >= MAX_LOADS_PER_FETCH and target.fetch_offset < partition.high_watermark:
+            return None  # no producer waits for these records
         max_bytes = reading.left if reading.left < target.max_bytes else target.max_bytes
         if limit is not None:
             max_bytes = limit.max_fetch_bytes(partition, replica_id, max_bytes)
-        found = partition.read_for_follower(
-            target.fetch_offset, max_bytes, min_one_batch=reading.byte_count == 0
-        )
+        try:
+            with partition.log.files.cold_reads:
+                found = partition.read_for_follower(
+                    target.fetch_offset, max_bytes, min_one_batch=reading.byte_count == 0
+                )
+        except ColdRead as cold:
+            reading.cold_count += 1
+            if not partition.log.files.cold_reads.is_overdue(cold.load):
+                cold.load.waiters[feed] = partial(feed.data_arrived, target.name)
+            return None
         if found is not None:
             length = found.length
             reading.left -= length

@@ -18,6 +18,8 @@ from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import note_reached
+from strandline_broker.log.cold_reads import ColdRead
+from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.net.connection import Pending
 from strandline_broker.share.partition import AcknowledgeType, Demand, check_acknowledgements
 from strandline_broker.wire.share import PartitionResult, ShareResponse
@@ -296,15 +298,16 @@ class ShareOperation(Pending):
             offset, partition = leader.next_offset(committed=committed), leader.partition
             if offset is None:
                 continue
-            if offset < partition.log.active.base_offset:
+            active = partition.log.active
+            if offset < active.base_offset or active.damage:
                 return True
+            end = partition.last_stable_offset if committed else partition.high_watermark
             try:
-                found = partition.read(
-                    offset, partition.log.size_bytes, min_one_batch=True, committed=committed
-                )
-            except KafkaError:
-                return True  # the acquisition reports the error
-            wanted -= len(found or b"")
+                with partition.log.files.cold_reads:
+                    end_position = active.size if end >= active.next_offset else active.position_of(end)
+                    wanted -= end_position - active.position_of(offset)
+            except (ColdRead, CorruptBatch, OSError):
+                return True  # the acquisition reports the error, or waits for the disk
         return wanted <= 0
 
     def _charge(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], byte_count: int) -> int:

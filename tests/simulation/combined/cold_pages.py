@@ -1,0 +1,78 @@
+"""Kernels that evict file names and pages, so that readers wait for loads while the other features change the logs."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from typing import TYPE_CHECKING, Any
+
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.simulation.combined.feature import Action, Draft, Feature
+
+from strandline_broker.log.cold_reads import ColdReads
+from strandline_broker.log.segment import Segment
+
+if TYPE_CHECKING:
+    from tests.simulation.mutant import Patch
+
+    from strandline_broker.log.cold_reads import Load
+
+_INTERVAL_S = 0.7
+_READERS = frozenset(
+    {"FetchHandler._read", "ReplicaFetchHandler._read", "PartitionReader.acquire", "ColdReads.run"}
+)
+
+
+class ColdPages(Feature):
+    """Checks that no fetch or lookup makes its event loop wait for the disk."""
+
+    counts = ("cold reads",)
+
+    @staticmethod
+    def draw(rng: random.Random, draft: Draft) -> None:
+        """Draw a series of evictions on all machines."""
+        if rng.random() < 0.5:
+            draft.add_step(rng, "evict-pages", {"times": rng.randint(1, 20), "seed": rng.randrange(1 << 30)})
+
+    def patches(self) -> list[Patch]:
+        """Count the loads, and observe the reads that wait."""
+        finish_step, note_access = ColdReads._finish_step, SimDisk._note_cold_access
+
+        def counted_step(reads: ColdReads, load: Load, step: asyncio.Future[None]) -> None:
+            self.journal.count("cold reads")
+            finish_step(reads, load, step)
+
+        def checked_access(disk: SimDisk, path: str) -> None:
+            note_access(disk, path)
+            callers = disk.cold_on_loop.pop()[1] if disk.cold_on_loop else []
+            if not _READERS.isdisjoint(callers) and not self._was_just_loaded(disk, path):
+                self.journal.violation("event loop waits for a read", f"{path} in {' < '.join(callers[:12])}")
+
+        return [(ColdReads, "_finish_step", counted_step), (SimDisk, "_note_cold_access", checked_access)]
+
+    def _was_just_loaded(self, disk: SimDisk, path: str) -> bool:
+        """Return whether the broker may rely on a load of this file, even if its pages were evicted again."""
+        brokers = [node.broker for node in self.world.cluster.nodes if node.disk is disk and node.broker]
+        return any(
+            path.startswith(loaded) for broker in brokers for loaded, _ in broker.logs.cold_reads._outcomes
+        )
+
+    def actions(self) -> dict[str, Action]:
+        """See `Feature.actions`."""
+        return {"evict-pages": self._evict}
+
+    async def _evict(self, details: dict[str, Any]) -> None:
+        rng = random.Random(details["seed"])
+        for _ in range(details["times"]):
+            for node in self.world.cluster.nodes:
+                node.disk.evict(rng.choice((rng, None)))
+                for log in node.broker.logs if node.broker is not None else ():
+                    for segment in log.segments:
+                        _age(segment)
+            await asyncio.sleep(_INTERVAL_S)
+
+
+def _age(segment: Segment) -> None:
+    """Make the last appends count as old. A run is too short for many readers to fall behind by seconds."""
+    segment._append_tick -= 2
+    segment.forget_shared_read()
