@@ -15,7 +15,8 @@ from pathlib import Path
 from e2e.environment import ROOT, Environment
 
 PAGES = tuple(
-    ROOT / "docs" / "guides" / f"{name}.md" for name in ("install", "platforms", "upgrade", "backup")
+    ROOT / "docs" / "guides" / f"{name}.md"
+    for name in ("install", "platforms", "upgrade", "backup", "storage-class")
 )
 BLOCKS = (
     "install",
@@ -30,6 +31,8 @@ BLOCKS = (
     "apply-manifests",
     "read-hold",
     "accept",
+    "recreate-cluster",
+    "replace-volume",
 )
 _TIMEOUT_S = 900.0
 _PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import time
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from tests.crash.kill_load import CLIENT
 
+from e2e import documented
 from e2e.demo import Demo
 from e2e.installation import apply_examples
 from e2e.kube import Kube, wait_for
@@ -69,6 +72,38 @@ def test_a_cluster_deleted_and_applied_again_has_its_records(
     assert demo.cluster()["status"]["clusterId"] == cluster_id
     assert _ends(demo, load.topic) == ends
     assert _count(demo, load.topic) == sum(ends)
+
+
+def test_the_guide_changes_the_storage_class(demo: Demo, kube: Kube, tmp_path: Path) -> None:
+    def claim_classes() -> list[str]:
+        names = [f"data-{pod.name}" for pod in demo.brokers()]
+        output = "--output=jsonpath={.items[*].spec.storageClassName}"
+        return kube.kubectl("get", "pvc", *names, "--namespace", demo.namespace, output).split()
+
+    def follow(block: str, **variables: str) -> None:
+        documented.run(kube.environment, block, tmp_path, {"NAMESPACE": demo.namespace, **variables})
+
+    def recreate(**storage: str) -> None:
+        spec = original["spec"] | {"storage": original["spec"]["storage"] | storage}
+        (tmp_path / "cluster.yaml").write_text(json.dumps(original | {"spec": spec}))
+        follow("recreate-cluster")
+
+    with Underway(demo) as load:
+        pass
+    ends = _ends(demo, load.topic)
+    original = demo.cluster() | {"metadata": {"name": demo.name}, "status": {}}
+    new_class = "strandline-e2e"
+    old_class = json.loads(kube.kubectl("get", "storageclass", claim_classes()[0], "--output=json"))
+    kube.with_objects([old_class | {"metadata": {"name": new_class}}], "apply")
+    recreate(className=new_class)
+    for broker in demo.brokers():
+        follow("replace-volume", BROKER=str(broker.broker_id))
+    demo.wait_until_ready()
+    assert claim_classes() == [new_class] * 3
+    assert _ends(demo, load.topic) == ends
+    assert _count(demo, load.topic) == sum(ends) > 0
+    recreate()  # Later tests apply the example, which names no class.
+    kube.kubectl("delete", "storageclass", new_class)
 
 
 def _consumer(demo: Demo) -> Consumer:

@@ -35,6 +35,8 @@ class Kind(StrEnum):
     """Produce or Fetch requests keep failing or hanging on a partition, whatever the cause."""
     DISK_STALLED = "DiskStalled"
     """A call to the volume has missed its deadline."""
+    INTER_BROKER_TOKEN_REJECTED = "InterBrokerTokenRejected"  # noqa: S105 - the name of a reason
+    """Another broker does not accept this broker's token."""
     REPLICA_DAMAGED = "ReplicaDamaged"
     """This broker's copy of a partition is damaged and not repaired yet."""
     OBJECT_DAMAGED = "ObjectDamaged"

@@ -35,7 +35,7 @@ from strandline_broker.seams.randomness import system_random
 from strandline_broker.seams.threads import SystemThreads, quick_switches
 from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.volume import read_boot_id
+from strandline_broker.server.volume import read_boot_id, write_exit_reason
 from strandline_broker.wire import cold
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError
@@ -72,8 +72,11 @@ def run(config: BrokerConfig) -> int:
         ):
             return runner.run(_serve(fit_to_file_limit(config, limit), connection_limit(limit), selector))
     except (IdentityError, OSError, StoreError) as error:
-        print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
-        return 1
+        return _report_failures(config, [str(error)])
+    except Exception as error:
+        # Only the type is reported, because the text of an unexpected error could contain a secret.
+        _report_failures(config, [f"unexpected {type(error).__name__}; the log has the traceback"])
+        raise
 
 
 def _configure_logging(level: str) -> None:
@@ -175,7 +178,7 @@ async def _run_broker(
     if not starting.done() and not preparation.begun:
         starting.cancel()
         await asyncio.gather(starting, return_exceptions=True)
-        return _report_failures(failures)
+        return _report_failures(config, failures)
     await starting
     logger.info("broker %d is running", config.broker_id)
     await preparation.begin()
@@ -186,13 +189,15 @@ async def _run_broker(
     if preparation.http is not None:
         await preparation.http.stop()
     await broker.stop()
-    return _report_failures(failures)
+    return _report_failures(config, failures)
 
 
-def _report_failures(failures: list[str]) -> int:
+def _report_failures(config: BrokerConfig, failures: list[str]) -> int:
     """Print why the broker had to stop, and return the exit code."""
     for reason in failures:
         print(f"strandline broker: {reason}", file=sys.stderr)  # noqa: T201 - command output
+    if failures and config.termination_message_file is not None:
+        write_exit_reason(config.termination_message_file, failures[0])
     return 1 if failures else 0
 
 

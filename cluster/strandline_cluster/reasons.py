@@ -314,6 +314,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    INTER_BROKER_TOKEN_REJECTED = (
+        "InterBrokerTokenRejected",
+        "Give all brokers the same token; a new inter-broker Secret reaches running pods in about two minutes.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     REPLICA_DAMAGED = (
         "ReplicaDamaged",
         "Keep the other replicas running, because the repair needs one; replace the disk if this recurs.",

@@ -25,6 +25,7 @@ from weakref import WeakSet
 from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import SocketPeers
+from strandline_broker.problems import Kind, Problems
 from strandline_cluster.model import LEASE
 
 if TYPE_CHECKING:
@@ -48,6 +49,8 @@ MAX_TOKEN_CHARACTERS: Final = 1024
 TOKEN_CHECK_INTERVAL_S = 2.0
 PREVIOUS_TOKEN_VALIDITY_S: Final = 600.0
 SESSION_MS: Final = 600_000
+# How long a rejected token is reported. Followers retry more often, so a lasting rejection is reported without a gap.
+_REJECTION_REPORTED_S = 30.0
 _CONNECT_TIMEOUT_S = 10.0
 # Added to the leader's maximum wait for records. Corresponds to Kafka's replica.socket.timeout.ms.
 _RESPONSE_TIMEOUT_S = 30.0
@@ -96,6 +99,7 @@ class InterBroker:
         self._users: tuple[tuple[str, ...], Users] | None = None
         # The previous token and its expiry time.
         self._former: tuple[str, float] | None = None
+        self._rejected_at = float("-inf")
 
     @classmethod
     async def open(
@@ -149,7 +153,19 @@ class InterBroker:
             + largest_batch_bytes
             + _RESPONSE_OVERHEAD_BYTES,
             tls=self.tls,
+            on_rejected=self._note_rejection,
         )
+
+    def _note_rejection(self) -> None:
+        self._rejected_at = self._clock.monotonic()
+
+    async def report_rejections(self, problems: Problems) -> None:
+        """Report whether another broker has recently rejected this broker's token."""
+        if self._clock.monotonic() - self._rejected_at < _REJECTION_REPORTED_S:
+            cause = "another broker has a different inter-broker token, so the two cannot replicate"
+            problems.report(Kind.INTER_BROKER_TOKEN_REJECTED, cause)
+        else:
+            problems.clear(Kind.INTER_BROKER_TOKEN_REJECTED)
 
     async def check_token(self) -> None:
         """Reload the token file if it changed."""
@@ -199,6 +215,7 @@ async def open_inter_broker(
     *,
     view: ClusterView,
     tasks: Tasks,
+    problems: Problems,
     clock: Clock,
     rng: random.Random,
     executor: Executor,
@@ -219,6 +236,7 @@ async def open_inter_broker(
         tls = PeerTls(pem, config.broker_id, view, tasks)
     inter_broker = await InterBroker.open(config, clock=clock, rng=rng, executor=executor, tls=tls)
     tasks.every(TOKEN_CHECK_INTERVAL_S, inter_broker.check_token)
+    tasks.every(TOKEN_CHECK_INTERVAL_S, lambda: inter_broker.report_rejections(problems))
     if tls is not None:
         tasks.every(TOKEN_CHECK_INTERVAL_S, inter_broker.close_plaintext_connections)
     return inter_broker

@@ -194,6 +194,8 @@ class UserDirectory:
         self._backup = Path(backup) if backup else None
         self._on_removed = on_removed
         self._data: Mapping[str, str] | None = None
+        # Whether the last read found the Secret deleted or emptied.
+        self._was_missing = False
         self._of_cluster = Users({}, fallback_secret)
         self.current = self._joined()
 
@@ -238,7 +240,12 @@ class UserDirectory:
 
     async def _read_cluster(self) -> None:
         data = await read_credentials(self._store, self._view.cluster_name)
-        if data != self._data:
+        has_vanished = bool(self._data) and not data and not self._was_missing
+        self._was_missing = not data
+        if has_vanished:
+            # A revocation never empties the Secret, and the operator writes the Users' entries again within seconds.
+            logger.warning("the Secret with the cluster's users is gone; keeping them until the next reload")
+        elif data != self._data:
             await self._load(data)
 
     async def _load(self, data: Mapping[str, str]) -> None:

@@ -143,13 +143,16 @@ class SocketPeers:
         request_timeout_s: float,
         max_response_bytes: int,
         tls: PeerTls | None = None,
+        on_rejected: Callable[[], None] = lambda: None,
     ) -> None:
         """`tokens` returns the valid tokens, newest first; there are two after a rotation. `executor` derives keys.
 
         `client_id` appears in the peers' logs. `connect_timeout_s` covers connecting and authentication, and
         `request_timeout_s` covers a request and its response. A response above `max_response_bytes` closes its connection.
-        Without `tls`, connections are never encrypted, even if the peer announces a certificate.
+        Without `tls`, connections are never encrypted, even if the peer announces a certificate. `on_rejected` is called
+        when a peer accepts none of the tokens.
         """
+        self._on_rejected = on_rejected
         self._network = network
         self._tokens = tokens
         self._client_id = client_id
@@ -169,6 +172,9 @@ class SocketPeers:
         try:
             async with asyncio.timeout(self._connect_timeout_s):
                 return await self._connect(name, host, port, certificate)
+        except PeerTokenRejected:
+            self._on_rejected()
+            raise
         except TimeoutError:
             raise PeerError(f"{name}: not connected within {self._connect_timeout_s:g} s") from None
         except OSError as error:

@@ -414,6 +414,7 @@ class Broker:
             return
         self._inter_broker = await open_inter_broker(
             self.config,
+            problems=self.problems,
             view=self.view,
             tasks=self.tasks,
             clock=self.clock,

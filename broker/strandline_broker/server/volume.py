@@ -53,6 +53,9 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
+
+# The kubelet keeps only the end of a long termination message, which would lose the incarnation.
+_MAX_EXIT_REASON_BYTES = 1000
 META_FILE = "meta.json"
 VERSION = 1
 
@@ -264,6 +267,18 @@ def write_incarnation(path: str, incarnation: str) -> None:
     """
     try:
         Path(path).write_text(f"incarnation={incarnation}\n", encoding="ascii")
+    except OSError as error:
+        logger.warning("%s cannot be written: %s", path, error.strerror)
+
+
+def write_exit_reason(path: str, reason: str) -> None:
+    """Add one line to the file of `write_incarnation`, from which the operator reports why the broker has failed."""
+    file = Path(path)
+    try:
+        lines = file.read_bytes().splitlines(keepends=True) if file.is_file() else []
+        incarnation = b"".join(line for line in lines if line.startswith(b"incarnation="))
+        text = " ".join(reason.split()).encode(errors="replace")[:_MAX_EXIT_REASON_BYTES]
+        file.write_bytes(incarnation + text + b"\n")
     except OSError as error:
         logger.warning("%s cannot be written: %s", path, error.strerror)
 

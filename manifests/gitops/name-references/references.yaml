@@ -9,6 +9,7 @@ nameReference:
   - kind: Secret
     version: v1
     fieldSpecs:
+      - {group: strandline.io, kind: User, path: spec/authentication/password/valueFrom/secretKeyRef/name}
       - {group: strandline.io, kind: Mirror, path: spec/source/secretName}
       - {group: strandline.io, kind: Mirror, path: spec/target/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/tls/secretName}

@@ -48,8 +48,9 @@ async def reject_outsiders(
             return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, Effect.WAITING)
         # The message does not reveal whether the Cluster exists.
         message = (
-            f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef, or add "
-            f"{namespace} to the Cluster's {fields}"
+            f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef. If the Cluster "
+            f"or its namespace was deleted, keep this {kind} until the Cluster is applied again. If the Cluster exists, "
+            f"add {namespace} to the Cluster's {fields}"
         )
         return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
 

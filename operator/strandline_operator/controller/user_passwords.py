@@ -42,6 +42,7 @@ logger = logging.getLogger(__name__)
 CA_KEY: Final = "ca.crt"
 KEYS_WITH_PASSWORD: Final = ("password", "sasl.jaas.config", "client.properties")
 LABEL_PASSWORD_SOURCE: Final = "strandline.io/password-source"  # noqa: S105 - the name of a label
+SCRAM_SHA_256: Final = ScramMechanism.SHA_256
 _MECHANISM: Final = ScramMechanism.SHA_512
 # 190 bits, in letters that need no quotes anywhere.
 _PASSWORD_CHARACTERS: Final = 32
@@ -87,6 +88,10 @@ class Source:
 
 class SecretReader(Protocol):
     """Reads Secrets that do not belong to a User. All methods raise StoreError."""
+
+    async def version(self, namespace: str, name: str) -> str | None:
+        """Return the resource version of a Secret without reading its content, or None if it is missing."""
+        ...
 
     async def source(self, namespace: str, reference: SecretKey, *, with_password: bool) -> Source | None:
         """Return a source, or None if the Secret is missing, is being deleted or lacks `LABEL_PASSWORD_SOURCE`."""
@@ -252,7 +257,7 @@ def _digest(*parts: str) -> str:
 
 def _mechanisms(connection: Connection) -> tuple[ScramMechanism, ...]:
     """Return the mechanisms that need keys. Brokers check PLAIN against any of them."""
-    return (_MECHANISM, ScramMechanism.SHA_256) if connection.offers_sha_256 else (_MECHANISM,)
+    return (_MECHANISM, SCRAM_SHA_256) if connection.offers_sha_256 else (_MECHANISM,)
 
 
 def _has_all_keys(credential: UserEntry, connection: Connection) -> bool:

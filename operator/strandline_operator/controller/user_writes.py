@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
-from strandline_broker.security.users import ScramMechanism
 from strandline_cluster.acl import AclRule, Permission
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -41,6 +40,7 @@ from strandline_cluster.user_credentials import (
 )
 from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.user_hold import UserHold
+from strandline_operator.controller.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,
     ANNOTATION_USERNAME,
@@ -409,15 +409,16 @@ def _fit(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dic
 
     Those keys must neither block a new password nor use the reserve for password changes.
     """
-    optional = ScramMechanism.SHA_256
-    holders = {key for key, entry in stored.items() if optional in entry.credentials}
-    gaining = sorted(key for key in batch.keys() - holders if optional in batch[key].credentials)
+    holders = {key for key, entry in stored.items() if SCRAM_SHA_256 in entry.credentials}
+    gaining = sorted(key for key in batch.keys() - holders if SCRAM_SHA_256 in batch[key].credentials)
     fitting = dict(batch)
     room_bytes = free_bytes({**stored, **batch}) if gaining else 0
     while gaining and room_bytes < 0:
         key = gaining.pop()
         required = {
-            mechanism: keys for mechanism, keys in batch[key].credentials.items() if mechanism != optional
+            mechanism: keys
+            for mechanism, keys in batch[key].credentials.items()
+            if mechanism != SCRAM_SHA_256
         }
         fitting[key] = replace(batch[key], credentials=required)
         room_bytes += len(batch[key].encode()) - len(fitting[key].encode())

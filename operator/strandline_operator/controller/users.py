@@ -1,6 +1,7 @@
 """The users controller: it gives each User a password, a SCRAM credential for the brokers, and its ACLs and quota.
 
 `UserController` is level-triggered. It runs a pass when a User or the Cluster changes, after a failure, and once a minute.
+It also runs one when another writer deletes or edits a User's AccessRules or the credentials Secret.
 `user_plans` makes the decisions, `user_writes` stores them, and `user_passwords` handles the passwords.
 
 Passwords and statuses take one request per User. A change that arrives during those requests is enforced at once, so that a
@@ -22,9 +23,11 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_cluster.model import (
+    ACCESS_RULES,
     CLUSTER,
     MALFORMED,
     USER,
+    AccessRules,
     Cluster,
     ClusterState,
     Recovery,
@@ -35,6 +38,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
+from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.view import Change, ClusterCache, ClusterView
 from strandline_operator.controller.conditions import (
@@ -52,6 +56,7 @@ from strandline_operator.controller.user_passwords import (
     sync_password,
 )
 from strandline_operator.controller.user_plans import (
+    MANAGED_BY,
     Declared,
     Plan,
     key_of,
@@ -63,6 +68,7 @@ from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 logger = logging.getLogger(__name__)
 
 RESYNC_S: Final = 60.0
+_CREDENTIALS_CHECK_S: Final = 5.0
 _MAX_RETRY_S: Final = 15.0
 # Secrets are not watched, and the Secret with a password often arrives shortly after its new User.
 _SOURCE_EXPECTED_MS: Final = 300_000
@@ -119,11 +125,13 @@ class UserController:
         self._queue = WorkQueue(lambda: asyncio.get_running_loop().time(), rng, max_retry_s=_MAX_RETRY_S)
         # Interrupts a running pass, so that a change is enforced at once.
         self._wake = asyncio.Event()
-        self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER), rng=rng)
+        self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER, ACCESS_RULES), rng=rng)
         self.view.on_change(self._on_change)
         self._latest = Enforcement(store, cluster)
         # The last known recovery, or None before the ClusterState was first read.
         self._recovery: Recovery | None = None
+        # The version of the credentials Secret that the operator or a broker last announced in the ClusterState.
+        self._announced_version = ""
         self._hold: UserHold | None = None
         self._report_differences: ReportDifferences = lambda era, differences: None
 
@@ -131,6 +139,8 @@ class UserController:
         """Run a pass when the recovery in a view of the ClusterState changes, and report the differences of each hold."""
 
         def on_change(change: Change) -> None:
+            if isinstance(change.new, ClusterState):
+                self._announced_version = change.new.users_version
             if isinstance(change.new, ClusterState) and change.new.recovery != self._recovery:
                 self._recovery = change.new.recovery
                 self.request_pass()
@@ -157,6 +167,10 @@ class UserController:
 
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
+        if change.kind == ACCESS_RULES:
+            if self._departs_from_plan(change):
+                self._queue.add(Key(USER, "", self._cluster))
+            return
         # `outsiders` may reject a User from a stale view. That changes only the status, which a pass must correct.
         is_rejected = isinstance(new, User) and is_rejected_as_outsider(new.status)
         if (
@@ -170,14 +184,45 @@ class UserController:
         ):
             self.request_pass()
 
+    def _departs_from_plan(self, change: Change) -> bool:
+        """Return whether a User's AccessRules were deleted or edited. The controller's own writes need no further pass."""
+        old, new = change.old, change.new
+        if not isinstance(old, AccessRules) or not old.managed_by.startswith(MANAGED_BY):
+            return False
+        plan = self._latest.plans.get(key_of(old.managed_by.removeprefix(MANAGED_BY)))
+        stored = (new.rules, new.quotas) if isinstance(new, AccessRules) else ((), ())
+        return plan is None or stored != (plan.rules, plan.quotas)
+
+    async def _check_credentials(self) -> None:
+        """Run a pass when the credentials Secret changes without an announcement. The operator may not watch Secrets."""
+        reader, name = self._passwords.secret_reader, credentials_secret_name(self._cluster)
+        handled = None
+        while reader is not None:
+            await asyncio.sleep(_CREDENTIALS_CHECK_S)
+            cluster, announced = self.view.cluster, self._announced_version
+            if (
+                cluster is None
+                or not announced
+                or not any(plan.login for plan in self._latest.plans.values())
+            ):
+                continue
+            with contextlib.suppress(
+                StoreError
+            ):  # The next pass reads the Secret too, and reports the error.
+                version = await reader.version(cluster.meta.namespace, name)
+                if version != announced and (version, announced) != handled:
+                    handled = version, announced
+                    self.request_pass()
+
     async def run(self) -> None:
         """Reconcile the Users until cancelled. Never raises because of the store."""
         following = asyncio.create_task(self.view.run())
+        checking = asyncio.create_task(self._check_credentials())
         self.request_pass()
         try:
             await self._queue.run(self._reconcile)
         finally:
-            tasks = [following, *(other.following for other in self._others.values())]
+            tasks = [following, checking, *(other.following for other in self._others.values())]
             self._others.clear()
             for task in tasks:
                 task.cancel()

@@ -19,6 +19,11 @@ from strandline_operator.kubernetes.plan import Key, key_of
 from strandline_operator.kubernetes.services import GATEWAY_API_VERSION, tls_routes
 
 _MAX_REASON: Final = 300
+# Envoy Gateway reports this for a Service without a pod. Other conditions report missing pods and suspensions.
+_NO_ENDPOINTS: Final = "EndpointsNotFound"
+# Gateway API's reason for a route that the gateway has not processed yet.
+_PENDING: Final = "Pending"
+_NO_SERVICE: Final = "BackendNotFound"
 
 
 class Routes(NamedTuple):
@@ -82,7 +87,8 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             continue  # The rejection of the write is reported.
         conditions = _current_conditions(route)
         for condition in conditions:
-            if condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False":
+            is_false = condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False"
+            if is_false and condition["reason"] not in (_NO_ENDPOINTS, _PENDING, _NO_SERVICE):
                 reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON]
                 advice = "correct the listener's parentRefs and host names, or the Gateway"
                 yield Problem(
@@ -92,7 +98,9 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
         accepted = sum(
             condition["type"] == "Accepted" and condition["status"] == "True" for condition in conditions
         )
-        if accepted < len(wanted["spec"]["parentRefs"]):
+        # The operator creates the Services, so a gateway that lacks one has only not seen it yet.
+        lacks_service = any(condition.get("reason") == _NO_SERVICE for condition in conditions)
+        if lacks_service or accepted < len(wanted["spec"]["parentRefs"]):
             waiting.append(name)
     if waiting:
         message = f"waiting for the gateway to accept TLSRoute {first_names(waiting)}"

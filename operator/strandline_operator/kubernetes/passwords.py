@@ -15,7 +15,6 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strandline_broker.security.users import ScramMechanism
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     API_VERSION,
@@ -33,6 +32,7 @@ from strandline_operator.controller.user_passwords import (
     CA_KEY,
     KEYS_WITH_PASSWORD,
     LABEL_PASSWORD_SOURCE,
+    SCRAM_SHA_256,
     Connection,
     ForeignSecretError,
     Source,
@@ -58,7 +58,7 @@ def login_connection(cluster: Cluster) -> Connection | None:
         addresses.get(found[0].name, ""),
         found[0].security_protocol,
         found[0].tls_secret or "",
-        offers_sha_256=any(ScramMechanism.SHA_256 in listener.additional_mechanisms for listener in found),
+        offers_sha_256=any(SCRAM_SHA_256 in listener.additional_mechanisms for listener in found),
         reserved_secrets=_reserved_secrets(cluster),
     )
 
@@ -90,6 +90,12 @@ class ApiSecretReader:
 
     def __init__(self, client: KubernetesClient) -> None:
         self._client = client
+
+    async def version(self, namespace: str, name: str) -> str | None:
+        """See `SecretReader.version`."""
+        with _as_store_error(name):
+            secret = await self._client.metadata("Secret", namespace, name)
+        return secret["metadata"]["resourceVersion"] if secret is not None else None
 
     async def source(self, namespace: str, reference: SecretKey, *, with_password: bool) -> Source | None:
         """See `SecretReader.source`. Both kinds of reads check the label, because it can change between them."""

@@ -71,13 +71,42 @@ def container_failure(pod: Object) -> str:
         waiting = (entry.get("state") or {}).get("waiting") or {}
         reason = waiting.get("reason", "")
         if reason and reason not in ("ContainerCreating", "PodInitializing"):
-            container = "" if entry.get("name") == CONTAINER else f"container {entry.get('name')}: "
-            return f"{container}{reason}: {waiting.get('message', '')}".rstrip(": ")
+            last_exit = (entry.get("lastState") or {}).get("terminated")
+            is_crashing = reason == "CrashLoopBackOff"
+            detail = _describe_exit(last_exit) if is_crashing and last_exit else waiting.get("message", "")
+            return f"{_container_label(entry)}{reason}: {detail}".rstrip(": ")
     return ""
+
+
+def _container_label(status: Object) -> str:
+    return "" if status.get("name") == CONTAINER else f"container {status.get('name')}: "
+
+
+def _describe_exit(terminated: Object) -> str:
+    """Return why a container exited, with the last line of its termination message."""
+    if terminated.get("reason") == "OOMKilled":
+        return "OOMKilled; raise the container's memory request and limit"
+    lines = (terminated.get("message") or "").splitlines()
+    messages = [line.strip() for line in lines if line.strip() and not line.startswith(_INCARNATION)]
+    detail = f": {messages[-1]}" if messages else "; see kubectl logs --previous"
+    return f"exit code {terminated.get('exitCode')}{detail}"
 
 
 def waiting_reason(pod: Object) -> str:
     """Return why a pod's containers are not running, as `kubectl describe` reports it, or an empty string."""
+    return _obstacle(pod) or _repeated_crash(pod)
+
+
+def _repeated_crash(pod: Object) -> str:
+    """Describe a container that has failed again. The kubelet reports CrashLoopBackOff only some time after the exit."""
+    for entry in () if pod["metadata"].get("deletionTimestamp") else _statuses(pod):
+        terminated = (entry.get("state") or {}).get("terminated") or {}
+        if terminated.get("exitCode") and entry.get("restartCount"):
+            return f"{_container_label(entry)}{_describe_exit(terminated)}"
+    return ""
+
+
+def _obstacle(pod: Object) -> str:
     if failure := container_failure(pod):
         return failure
     for condition in (pod.get("status") or {}).get("conditions") or ():
@@ -96,7 +125,7 @@ def never_ran(pod: Object) -> bool:
 def is_idle(pod: Object) -> bool:
     """Return whether the broker is not running, and either has never started or is blocked by an error."""
     running = "running" in (_broker_status(pod).get("state") or {})
-    return not running and (never_ran(pod) or waiting_reason(pod) != "")
+    return not running and (never_ran(pod) or _obstacle(pod) != "")
 
 
 class PodWatcher:

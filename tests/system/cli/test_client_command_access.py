@@ -131,9 +131,16 @@ def setup(tmp_path_factory: pytest.TempPathFactory):
 
 
 def test_a_user_with_a_password_needs_a_sasl_listener(setup: Setup) -> None:
-    user = manifest("User", "early", clusterRef={"name": "dev"}, authentication={"type": "scram-sha-512"})
+    password = {"valueFrom": {"secretKeyRef": {"name": "login", "key": "password"}}}
+    user = manifest(
+        "User",
+        "early",
+        clusterRef={"name": "dev"},
+        authentication={"type": "scram-sha-512", "password": password},
+    )
     result = invoke("apply", "-f", "-", "--data-dir", setup.cluster.data_dir, stdin=user)
     assert "user/early cannot authenticate without a SASL listener; start" in result.stderr
+    assert "ignores authentication.password and generates a password" in result.stderr
 
 
 def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup: Setup) -> None:

@@ -11,6 +11,7 @@ from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
+from strandline_cluster.reasons import Effect
 from strandline_operator.controller.conditions import conditions
 from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
 from strandline_operator.kubernetes.exposure import LABEL_AWAITING_RESTART
@@ -303,3 +304,25 @@ def test_an_open_external_listener_has_a_condition_that_affects_no_other(fields,
     )
     holding = {condition["type"] for condition in found if condition["status"] == "True"}
     assert holding == ({"Ready", "UnauthenticatedListener"} if warned else {"Ready"})
+
+
+@pytest.mark.parametrize(
+    ("accepted", "resolved", "effects"),
+    [
+        ("Accepted", "EndpointsNotFound", []),
+        ("Accepted", "BackendNotFound", [Effect.DEGRADED]),
+        ("Pending", "ResolvedRefs", [Effect.DEGRADED]),
+        ("Accepted", "RefNotPermitted", [Effect.NEEDS_ACTION]),
+        ("NoMatchingParent", "EndpointsNotFound", [Effect.NEEDS_ACTION]),
+    ],
+)
+def test_only_a_route_that_needs_a_correction_stalls(accepted, resolved, effects):
+    reported = [
+        {"type": kind, "status": str(reason == kind), "reason": reason, "message": ""}
+        for kind, reason in (("Accepted", accepted), ("ResolvedRefs", resolved))
+    ]
+    route = {"metadata": {}, "status": {"parents": [{"conditions": reported}]}}
+    problems = route_problems(
+        blueprint_of_spec({"listeners": [ROUTED]}), {("TLSRoute", "demo-broker-0-gw"): route}, ""
+    )
+    assert [problem.effect for problem in problems] == effects

@@ -8,6 +8,7 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 
+from strandline_broker.server.volume import write_exit_reason, write_incarnation
 from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.model import BrokerLease, Endpoint, Object
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -137,3 +138,23 @@ def test_every_broker_exit_is_reported_once_including_earlier_ones() -> None:
         await asyncio.gather(task, return_exceptions=True)
 
     virtual_run.run(asyncio.wait_for(scenario(), 10))
+
+
+def test_a_crash_loop_names_the_cause_of_the_last_exit(tmp_path) -> None:
+    file = tmp_path / "termination-log"
+    write_incarnation(str(file), "abc")
+    silent = {"exitCode": 139, "message": file.read_text()}
+    write_exit_reason(str(file), "the volume\nis read-only")
+    for terminated, cause in (
+        (silent, "exit code 139; see kubectl logs --previous"),
+        (silent | {"reason": "OOMKilled"}, "OOMKilled; raise the container's memory request and limit"),
+        ({"exitCode": 1, "message": file.read_text()}, "exit code 1: the volume is read-only"),
+    ):
+        waiting = pod(state={"waiting": {"reason": "CrashLoopBackOff"}}, last={"terminated": terminated})
+        assert waiting_reason(waiting) == f"CrashLoopBackOff: {cause}"
+        assert list(ended_incarnations(waiting)) == ["abc"]
+        exited = pod(state={"terminated": terminated})
+        exited["status"]["containerStatuses"][0]["restartCount"] = 1
+        assert waiting_reason(exited) == cause
+        exited["metadata"]["deletionTimestamp"] = "2024-01-01T00:00:00Z"
+        assert waiting_reason(exited) == ""

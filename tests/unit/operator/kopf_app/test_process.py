@@ -302,7 +302,9 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
             ready = status["conditions"][0]
             assert ready["reason"] == "NamespaceNotAllowed"
             assert ready["message"] == (
-                f"no Cluster shop/{cluster} accepts Users from this namespace; check spec.clusterRef, or add apps to "
+                f"no Cluster shop/{cluster} accepts Users from this namespace; check spec.clusterRef. If the Cluster "
+                "or its namespace was deleted, keep this User until the Cluster is applied again. If the Cluster exists, "
+                "add apps to "
                 "the Cluster's spec.tenants (spec.allowedNamespaces would let this namespace grant itself every permission)"
             )
         await asyncio.sleep(0.1)

@@ -1,0 +1,70 @@
+"""Deleted or edited AccessRules and credentials come back before the next regular pass."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+
+import pytest
+from tests.harness.operator.user_bench import ORDERS, play
+
+from strandline_broker.authentication.sasl import RELOAD_INTERVAL_S, UserDirectory
+from strandline_cluster.model import ACCESS_RULES, CLUSTER_STATE, SECRET
+from strandline_cluster.store import NotFound
+from strandline_cluster.view import ClusterView
+from strandline_operator.controller.user_writes import in_background
+
+CREDENTIALS = "demo-scram-credentials"
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_access_rules_are_repaired_at_once(is_deleted):
+    async def scenario(bench):
+        await bench.declare("alice", authorization={"type": "simple", "acls": [ORDERS]})
+        await asyncio.sleep(5)
+        rules = await bench.rules()
+        (obj,), _ = await bench.store.list(ACCESS_RULES)
+        name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
+        if is_deleted:
+            await bench.store.delete_if(ACCESS_RULES, name, uid=uid)
+        else:
+            edit = {"op": "remove", "path": "/spec/rules/0"}
+            await bench.store.patch_if(ACCESS_RULES, name, uid=uid, tests=[], operations=[edit])
+        await asyncio.sleep(1)
+        assert await bench.rules() == rules
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_deleted_credentials_disconnect_only_a_user_that_no_longer_exists(is_revoked):
+    async def scenario(bench):
+        request = bench.api.request
+
+        async def with_stored_credentials(method, path, **options):
+            with contextlib.suppress(NotFound):
+                if path.endswith(CREDENTIALS):
+                    return await bench.store.get(SECRET, CREDENTIALS)
+            return await request(method, path, **options)
+
+        bench.api.request = with_stored_credentials
+        view = ClusterView(bench.store, "demo", kinds=(CLUSTER_STATE,), rng=random.Random(1))
+        bench.keeper.follow_recoveries(view, lambda *_: None)
+        removed = set()
+        broker = UserDirectory(None, bench.store, view, bytes(32), None, removed.update)
+        async with in_background(view.run()):
+            await bench.declare("alice")
+            await asyncio.sleep(6)
+            await broker.begin()
+            uid = (await bench.store.get(SECRET, CREDENTIALS))["metadata"]["uid"]
+            await bench.store.delete_if(SECRET, CREDENTIALS, uid=uid)
+            if is_revoked:
+                await bench.delete("alice")
+            async with in_background(broker.follow_cluster()):
+                await asyncio.sleep(6)
+                assert await bench.knows("alice", bench.secret("alice")["password"]) != is_revoked
+                await asyncio.sleep(RELOAD_INTERVAL_S)
+        assert removed == ({"alice"} if is_revoked else set())
+
+    play(scenario)
