@@ -119,7 +119,7 @@ def demo(operator: Kube, measured: Measured) -> Demo:
     return cluster
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
 def bucket() -> dict[str, str]:
     """The bucket and its address for pods. The bucket exists, and its contents are disposable."""
     names = ("E2E_S3_ENDPOINT", "E2E_S3_BUCKET", "E2E_S3_ACCESS_KEY", "E2E_S3_SECRET_KEY")

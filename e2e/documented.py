@@ -21,6 +21,8 @@ PAGES = tuple(
 BLOCKS = (
     "install",
     "install-openshift",
+    "bucket-secret",
+    "production",
     "create",
     "uninstall",
     "upgrade-operator",

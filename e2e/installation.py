@@ -91,7 +91,12 @@ def _namespace_exists(kube: Kube, namespace: str) -> bool:
 def start_client(kube: Kube, namespace: str) -> None:
     """Create the namespace and an idle pod with Kafka clients."""
     kube.kubectl("create", "namespace", namespace)
-    container = {
+    start_client_pod(kube, namespace)
+
+
+def start_client_pod(kube: Kube, namespace: str, secret: str = "") -> None:
+    """Create an idle pod with Kafka clients. It mounts `secret` at `/var/run/kafka`."""
+    container: dict[str, Any] = {
         "name": "client",
         "image": kube.environment.client_image,
         "imagePullPolicy": kube.environment.pull_policy,
@@ -106,6 +111,10 @@ def start_client(kube: Kube, namespace: str) -> None:
             "terminationGracePeriodSeconds": 0,
         },
     }
+    if secret:
+        container["volumeMounts"].append({"name": "kafka", "mountPath": "/var/run/kafka"})
+        container["resources"] = {"requests": {"cpu": "500m"}}
+        pod["spec"]["volumes"].append({"name": "kafka", "secret": {"secretName": secret}})
     kube.core.create_namespaced_pod(namespace, pod, _request_timeout=15)
     kube.kubectl(
         "wait", "--namespace", namespace, f"pod/{CLIENT_POD}", "--for=condition=Ready", "--timeout=180s"

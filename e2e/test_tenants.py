@@ -6,19 +6,17 @@ The tests share the Cluster and the pods, and run in this order.
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
-from benchmarks.kafka_jars import KafkaUnavailableError, ensure_jars
 from tests.harness.net.certificates import Authority
 
 from e2e.environment import ROOT
 from e2e.installation import remove_namespace
+from e2e.java import JAVA, build_program
 from e2e.kube import Kube, condition, is_ready, pack, wait_for
 
 pytestmark = pytest.mark.e2e
@@ -31,19 +29,6 @@ HOSTS = (f"{CLUSTER}-bootstrap.{HOME}.svc", f"*.{CLUSTER}-brokers.{HOME}.svc.clu
 TOPICS = {"shop": "shop.orders", "billing": "billing.invoices"}
 WORKING_S = 300.0
 DENIED = "TOPIC_AUTHORIZATION_FAILED"
-JAVA_MODULES = (
-    "java.base,java.logging,java.management,java.naming,java.security.jgss,java.security.sasl,jdk.crypto.ec,"
-    "jdk.unsupported"
-)
-JARS = (
-    "kafka-clients",
-    "kafka-streams",
-    "slf4j-api",
-    "jose4j",
-    "jackson-core",
-    "jackson-databind",
-    "jackson-annot",
-)
 STREAMS_SETTINGS = f"""
 application.id=shop.words
 bootstrap.servers={BOOTSTRAP}
@@ -60,10 +45,6 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 sasl.login.callback.handler.class=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler
 sasl.oauthbearer.token.endpoint.url=file:///var/run/kafka/token
 """
-JAVA = (
-    "/data/jre/bin/java", "-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/data:/data/*",
-    "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:///var/run/kafka/token",
-)  # fmt: skip
 
 
 def _object(kind: str, name: str, **content: Any) -> dict[str, Any]:
@@ -224,19 +205,7 @@ def test_a_shared_topic_can_be_read_but_not_written(teams: tuple[Team, Team]) ->
 
 def _pack_word_count(folder: Path) -> Path:
     """Return an archive with the Streams program, its libraries, its settings and a Java runtime."""
-    try:
-        jars = [jar for jar in ensure_jars(STREAMS / "pom.xml").glob("*.jar") if jar.name.startswith(JARS)]
-    except KafkaUnavailableError as missing:
-        pytest.skip(str(missing))
-    content = folder / "content"
-    content.mkdir()
-    for command in (
-        ("javac", "-d", content, "-cp", ":".join(map(str, jars)), STREAMS / "WordCount.java"),
-        ("jlink", "--add-modules", JAVA_MODULES, "--output", content / "jre"),
-    ):
-        subprocess.run([str(word) for word in command], check=True, timeout=WORKING_S)
-    for jar in jars:
-        shutil.copy(jar, content)
+    content = build_program(STREAMS / "WordCount.java", folder)
     (content / "streams.properties").write_text(STREAMS_SETTINGS)
     return pack(content)
 

@@ -56,7 +56,7 @@ brokers:
   networkPolicy: true
   # Allow password authentication (scram-sha-512). This permits the operator to read and update Secrets. It does so for
   # its own Secrets, and reads a listener's CA certificate and labelled password sources for Users.
-  # If false, the operator can only create Secrets.
+  # If false, the operator can only create Secrets, and issues no listener certificates.
   passwords: true
   # Allow listeners of type TLSRoute. This permits the operator to manage TLSRoutes, so users who may edit a Cluster can
   # claim host names on every Gateway that accepts routes from their namespace.

@@ -222,6 +222,11 @@ class Reason(StrEnum):
         Effect.NOTE,
     )
     SECRET_NOT_FOUND = "SecretNotFound", "Create the Secret that the message names.", Effect.WAITING
+    CERTIFICATE_NOT_ISSUED = (
+        "CertificateNotIssued",
+        "Apply the remedy in the message before the listener's certificate expires.",
+        Effect.NEEDS_ACTION,
+    )
     REQUEST_REFUSED = "RequestRefused", "Fix the API server error in the message.", Effect.BLOCKED
     TOPOLOGY_KEY_REFUSED = (
         "TopologyKeyRefused",
@@ -360,6 +365,18 @@ class Reason(StrEnum):
         "SharePartitionBlocked",
         "Bring the records back, or move the share group's start offset past them.",
         Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    CERTIFICATE_EXPIRING = (
+        "CertificateExpiring",
+        "Renew the certificate, or remove it if it is unused; brokers reload it without a restart.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    CERTIFICATE_EXPIRED = (
+        "CertificateExpired",
+        "Renew the certificate, because new connections fail; brokers reload it without a restart.",
+        Effect.WAITING,
         Listing.STATUS_PROBLEMS,
     )
     BUCKET_IS_NEWER = (

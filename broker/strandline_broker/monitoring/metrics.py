@@ -277,6 +277,13 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.server.metrics.tls_handshakes,
     ),
     _Row(
+        "strandline_certificate_expiry_timestamp_seconds",
+        _GAUGE,
+        "Unix time of the next expiry in a listener's chain or in a file of CAs.",
+        lambda broker: dict(broker.certificates.expiries_s),
+        ("use", "listener"),
+    ),
+    _Row(
         "strandline_net_certificate_reloads",
         _COUNTER,
         "Successful reloads of a changed certificate.",

@@ -18,6 +18,7 @@ from strandline_broker.net.connection import Connection, Hub, Listener, Reload, 
 from strandline_broker.net.limits import Limits
 from strandline_broker.net.metrics import CloseReason, NetMetrics
 from strandline_broker.net.tls import (
+    LoadedFiles,
     NotTlsError,
     ReloadingContext,
     TlsConfig,
@@ -295,6 +296,14 @@ class Server:
             actor = Actor("User:ANONYMOUS", stream.peer, listener.name, None)
             self._hub.audit.record_failed_authentication(actor, "TLS", text)
         self._reject(listener, stream, CloseReason.TLS_FAILED, text)
+
+    def loaded_certificates(self) -> dict[str, LoadedFiles]:
+        """Return the certificates that are in use, by listener name."""
+        return {
+            name: entry.tls.files
+            for name, entry in self._open.items()
+            if isinstance(entry.tls, ReloadingContext)
+        }
 
     def reload_certificates(self) -> None:
         """Reload changed certificate files for new connections. This also runs periodically.

@@ -14,6 +14,7 @@ import os
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Protocol
 
 from strandline_broker.net.connection import is_tls
@@ -38,6 +39,14 @@ class TlsConfig:
     key_path: str
     client_ca_path: str | None = None
     client_required: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedFiles:
+    """The PEM certificates that a listener uses. The files may have been replaced by unusable ones since."""
+
+    chain: bytes
+    client_cas: bytes
 
 
 def server_context(config: TlsConfig) -> ssl.SSLContext:
@@ -86,7 +95,12 @@ class ReloadingContext:
     def __init__(self, config: TlsConfig) -> None:
         self.config = config
         self._signature = self._read_signature()
-        self.current = server_context(config)
+        self.current, self.files = self._load()
+
+    def _load(self) -> tuple[ssl.SSLContext, LoadedFiles]:
+        context, ca_path = server_context(self.config), self.config.client_ca_path
+        client_cas = Path(ca_path).read_bytes() if ca_path is not None else b""
+        return context, LoadedFiles(Path(self.config.cert_path).read_bytes(), client_cas)
 
     def _read_signature(self) -> tuple[tuple[int, int, int], ...]:
         paths = (self.config.cert_path, self.config.key_path, self.config.client_ca_path)
@@ -102,7 +116,7 @@ class ReloadingContext:
         signature = self._read_signature()
         if signature == self._signature:
             return False
-        self.current = server_context(self.config)
+        self.current, self.files = self._load()
         self._signature = signature
         return True
 

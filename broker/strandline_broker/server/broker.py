@@ -63,7 +63,7 @@ from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.loop_time import LoopTime
-from strandline_broker.server import log_dirs
+from strandline_broker.server import certificate_watch, log_dirs
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
 from strandline_broker.server.disk_health import (
@@ -518,6 +518,13 @@ class Broker:
             audit=self.audit,
             reload=self.logs.cold_reads.reload,
         )
+        ca_paths = {
+            certificate_watch.Use.BUCKET_CA: config.tiering_ca_file,
+            certificate_watch.Use.TOKEN_ISSUER_CA: config.sasl_oauthbearer_ca_file,
+        }
+        self.certificates = certificate_watch.CertificateWatch(
+            self.server.loaded_certificates, ca_paths, self.problems, self.clock.now_ms
+        )
         if self.tiering is not None:
             self._guard_bucket(self.tiering)
             self._create_points(self.tiering)
@@ -671,6 +678,12 @@ class Broker:
             is_writable=lambda: self.storage.health.writable,
             clock=self.clock,
         ).start(self.tasks)
+        if (
+            self.config.ssl_certificate_file
+            or self.config.tiering_ca_file
+            or self.config.sasl_oauthbearer_ca_file
+        ):
+            self.tasks.every(certificate_watch.CHECK_INTERVAL_S, self.certificates.check)
         if self.tiering is not None and self.keeper is not None:
             watch = successor_watch.SuccessorWatch(
                 self.tiering.store, self.keeper.record, self.problems, self.clock

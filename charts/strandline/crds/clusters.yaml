@@ -74,6 +74,20 @@ spec:
           type: object
           required: [spec]
           x-kubernetes-validations:
+            - rule: >-
+                !has(self.spec) || !has(self.spec.listeners) || !self.spec.listeners.exists(l, has(l.tls) && has(l.tls.issuer)) ||
+                self.spec.listeners.all(l, !has(l.tls) || l.tls.secretName != (has(self.spec.certificateAuthority) ?
+                self.spec.certificateAuthority.secretName : self.metadata.name + '-ca'))
+              reason: FieldValueInvalid
+              message: tls.secretName names the Secret of the CA, whose key brokers must not get; choose another name
+            - rule: >-
+                !has(self.spec) || !has(self.spec.listeners) || has(self.spec.certificateAuthority) ||
+                self.spec.listeners.all(a, !has(a.tls) || !has(a.tls.issuer) || self.spec.listeners.all(b,
+                !has(b.authentication) || !has(b.authentication.clientCa) ||
+                (b.authentication.clientCa.secretName != a.tls.secretName &&
+                b.authentication.clientCa.secretName != self.metadata.name + '-ca')))
+              reason: FieldValueInvalid
+              message: the operator's CA signs no client certificates; set clientCa.secretName to the CA of your clients
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')
               fieldPath: .metadata.name
               reason: FieldValueInvalid
@@ -514,6 +528,11 @@ spec:
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
                   x-kubernetes-validations:
+                    - rule: >-
+                        self.all(a, self.all(b, !has(a.tls) || !has(b.tls) || a.tls.secretName != b.tls.secretName ||
+                        has(a.tls.issuer) == has(b.tls.issuer)))
+                      reason: FieldValueInvalid
+                      message: listeners that share tls.secretName need the same tls.issuer
                     # The reason FieldValueDuplicate would fit, but the API server then omits the message.
                     - rule: self.all(a, self.filter(b, b.port == a.port).size() == 1)
                       reason: FieldValueInvalid
@@ -548,6 +567,12 @@ spec:
                         message: >-
                           an intercepted token can be reused, so type oauth needs an encrypted listener; add
                           tls.secretName
+                      - rule: self.type != 'NodePort' || !has(self.tls) || !has(self.tls.issuer) || has(self.advertisedHost)
+                        reason: FieldValueInvalid
+                        message: a pod may move to a node that its certificate does not name; set advertisedHost, or remove tls.issuer
+                      - rule: "!has(self.tls) || !has(self.tls.issuer) || self.tls.secretName.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')"
+                        reason: FieldValueInvalid
+                        message: tls.secretName is not a valid name for a Secret; use lower-case letters, digits, dashes and dots
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
@@ -742,6 +767,12 @@ spec:
                             type: string
                             minLength: 1
                             maxLength: 253
+                          issuer:
+                            description: >-
+                              With Operator, the operator creates the Secret and renews its certificate. It never changes a Secret
+                              that it did not create. Unset means that you provide the Secret.
+                            type: string
+                            enum: [Operator]
                       authentication:
                         description: Client authentication. If unset, any client that reaches the listener can connect.
                         type: object
@@ -833,6 +864,20 @@ spec:
                                 type: string
                                 minLength: 1
                                 maxLength: 253
+                certificateAuthority:
+                  description: >-
+                    Your own CA for listeners with tls.issuer Operator. If unset, the operator creates a CA in the Secret
+                    <cluster>-ca, which is lost with the namespace.
+                  type: object
+                  required: [secretName]
+                  properties:
+                    secretName:
+                      description: >-
+                        Secret with the CA's tls.crt and tls.key. Its optional ca.crt has the root certificates that clients
+                        should trust. The operator never changes it.
+                      type: string
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      maxLength: 253
                 networkPolicy:
                   description: >-
                     Sources that may reach the brokers, if the network enforces NetworkPolicies. Each list is the "from"
@@ -2447,6 +2492,10 @@ spec:
                       bootstrap:
                         description: Bootstrap addresses. Unset until the listener has an address.
                         type: string
+                      certificateExpiry:
+                        description: When the certificate in the Secret expires. Set only with tls.issuer Operator.
+                        type: string
+                        format: date-time
                       dnsNames:
                         description: DNS names that the certificate of a listener with tls must cover.
                         type: array

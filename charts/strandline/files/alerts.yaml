@@ -181,6 +181,24 @@ groups:
           summary: "A share group cannot write the dead letters for {{ $labels.topic }}"
           description: "status.problems of the Cluster has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#deadlettersblocked
+      - alert: StrandlineCertificateExpiring
+        expr: sum by (namespace) (strandline_problems{reason="CertificateExpiring"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate of a cluster in {{ $labels.namespace }} expires soon"
+          description: "status.problems of the Cluster names the certificate and the time."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#certificateexpiring
+      - alert: StrandlineCertificateExpired
+        expr: sum by (namespace) (strandline_problems{reason="CertificateExpired"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A certificate of a cluster in {{ $labels.namespace }} has expired, so clients cannot connect"
+          description: "status.problems of the Cluster names the certificate and the time."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#certificateexpired
       - alert: StrandlineBucketIsNewer
         expr: sum by (namespace) (strandline_problems{reason="BucketIsNewer"}) > 0
         for: 1m

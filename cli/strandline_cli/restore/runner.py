@@ -112,6 +112,18 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
             await asyncio.sleep(FIRST_RETRY_S)
 
 
+def _certificate_warnings(cluster: Cluster) -> list[str]:
+    """Return a warning if clients depend on a CA that the operator generated."""
+    is_issued = any("issuer" in listener.get("tls", {}) for listener in cluster.spec.get("listeners") or ())
+    if not is_issued or "certificateAuthority" in cluster.spec:
+        return []
+    warning = (
+        f"the listeners' CA is not in the bucket. Unless Secret {cluster.name}-ca was kept, restart applications that "
+        f"mount a User's Secret, and give other clients and Mirrors the ca.crt of ConfigMap {cluster.name}-ca"
+    )
+    return [warning]
+
+
 async def _read(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
     state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
     return Cluster.from_object(await store.get(CLUSTER, name)), state
@@ -254,7 +266,7 @@ class Attempt:
         cluster, state = await _read(self._store, self._cluster.name)
         restore.check_target(self._target(cluster))
         now_ms, report = self._platform.now_ms(), restore.report()
-        report.warnings[:0] = warnings
+        report.warnings[:0] = [*warnings, *_certificate_warnings(cluster)]
         for missing in report.gaps.ranges:
             logger.warning("%s", missing)  # the status has only the first ones
         await self._write(

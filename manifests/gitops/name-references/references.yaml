@@ -13,6 +13,7 @@ nameReference:
       - {group: strandline.io, kind: Mirror, path: spec/source/secretName}
       - {group: strandline.io, kind: Mirror, path: spec/target/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/tls/secretName}
+      - {group: strandline.io, kind: Cluster, path: spec/certificateAuthority/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/clientCa/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/caBundle/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/tiering/credentialsSecret/name}

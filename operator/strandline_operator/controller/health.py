@@ -5,6 +5,7 @@ are derived from these entries:
 
     reason                                     condition
     PartitionUnavailable, RequestsFailing      Ready is False
+    CertificateExpired                         Ready is False
     UploadsFailing, ObjectDamaged, Superseded  TieringProtected is False
     BucketOperationFailing                     TieringReachable is False
     BrokersNotReporting                        Ready is Unknown
@@ -25,7 +26,7 @@ from strandline_operator.controller.conditions import Problem, first_names, name
 
 MAX_TEXT: Final = 1200
 MAX_ENTRIES: Final = 16
-"""The length limit of `status.problems`. It exceeds the number of reasons."""
+"""The length limit of `status.problems`. The reasons that fail clients come first."""
 MAX_INCIDENTS: Final = 5
 """The number of repairs, and of losses, in a Topic's status."""
 VERIFIED_STEP_MS: Final = 3_600_000

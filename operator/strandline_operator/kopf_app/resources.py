@@ -12,6 +12,7 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from strandline_cluster.backoff import Backoff
@@ -35,6 +36,7 @@ from strandline_operator.controller.conditions import Problem, is_namespace_term
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
+from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
 from strandline_operator.kopf_app.listeners import (
     authentication_problems,
     closing_problems,
@@ -53,6 +55,7 @@ from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
     disallowed_rack_key,
+    hosts_to_certify,
     listener_statuses,
     needs_node,
     placement,
@@ -158,6 +161,7 @@ class ResourceLoop:
         self._namespace_terminating = False
         # The requests that the API server rejected in this pass.
         self._rejected: list[Problem] = []
+        self._issuance = Issuance()
         turns = turns if turns is not None else Turns(settings.clusters_at_once)
         self._rolling = RollingUpdate(client, controller, namespace, cluster_name, notify, turns)
         self.pods = PodWatcher(
@@ -219,6 +223,8 @@ class ResourceLoop:
         self._on_pass(clock() - started_at, failed)
         if not failed:
             backoff.reset()
+            if self._issuance.due is not None:
+                return min(delay_s, max(_FAST_POLL_S, self._issuance.due.timestamp() - time.time()))
             return delay_s
         # The minimum delay keeps constant changes from turning a failure into a busy loop.
         delay_s = backoff.next_s()
@@ -228,7 +234,7 @@ class ResourceLoop:
 
     async def _pass(self) -> float:
         """Reconcile once, and return the seconds until the next pass unless a watch reports a change."""
-        self._rejected = []
+        self._rejected, self._issuance = [], Issuance()
         cluster = self._controller.view.cluster
         if cluster is None or cluster.meta.deletion_timestamp is not None or self._namespace_terminating:
             return RESYNC_S
@@ -238,6 +244,7 @@ class ResourceLoop:
             return RESYNC_S  # The controller would mistake new claims for those of a lost cluster.
         pods, leases = self.pods.pods.values(), self._controller.view.leases
         blueprint = blueprint_of(cluster, self._namespace, self._settings, observed, pods, state, leases)
+        await self._issue_certificates(blueprint, observed)
         if is_paused(cluster.meta):
             return await self._paused_pass(blueprint, observed, state)
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
@@ -293,6 +300,13 @@ class ResourceLoop:
             return _FAST_POLL_S
         awaits_pods = len(self.pods.pods) < blueprint.replicas or any(map(never_ran, self.pods.pods.values()))
         return _SLOW_POLL_S if missing or unrouted or awaits_pods else RESYNC_S
+
+    async def _issue_certificates(self, blueprint: Blueprint, observed: dict[Key, Object]) -> None:
+        """Issue and renew certificates. Every kind of pass does this, before a new broker or address needs them."""
+        services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+        hosts = hosts_to_certify(blueprint, services)
+        issuing = issue_certificates(self._client, blueprint, hosts, self._notify, datetime.now(UTC))
+        self._issuance = await self._attempt("the listeners' certificates", issuing, default=Issuance())
 
     async def _paused_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
@@ -596,7 +610,8 @@ class ResourceLoop:
     ) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         problems += tuple(authentication_problems(blueprint, observed))
-        listeners = listener_statuses(blueprint, services, self.pods.pods.values())
+        problems = (*self._issuance.problems, *problems)
+        listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
         self._controller.report_platform(
             cluster_bootstrap(blueprint), problems, listeners, blueprint.image, has_ready_pod
@@ -721,4 +736,6 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     message = (
         f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
     )
+    if set(names) <= {listener.tls_secret for listener in blueprint.listeners if listener.operator_issues}:
+        message = f"waiting for the operator to issue Secret {named}, see the condition Stalled; {then}"
     return Problem(Reason.SECRET_NOT_FOUND, message, Effect.CHANGING if serving else Effect.WAITING)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import ipaddress
 import json
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import Any, Final
 
 from strandline_cluster.model import Object
@@ -139,11 +140,15 @@ def host_and_port(host: str, port: int) -> str:
 
 
 def listener_statuses(
-    blueprint: Blueprint, services: Mapping[str, Object], pods: Iterable[Object]
+    blueprint: Blueprint,
+    services: Mapping[str, Object],
+    pods: Iterable[Object],
+    expiries: Mapping[str, datetime] = {},
 ) -> tuple[dict[str, Any], ...]:
     """Return the name, type and bootstrap addresses (if any yet) of each listener, and the names for its certificate.
 
     `services` are the Cluster's Services by name. A NodePort listener lists the addresses of the first few pods.
+    `expiries` has the expiry of each issued certificate, by the name of its Secret.
     """
     advertised = [_advertised(pod) for pod in sorted(pods, key=lambda pod: str(pod["metadata"]["name"]))]
     found = []
@@ -155,8 +160,26 @@ def listener_statuses(
         if listener.tls_secret:
             for host in dict.fromkeys(_certificate_hosts(blueprint, listener, services, advertised)):
                 status.setdefault("ipAddresses" if _is_ip_address(host) else "dnsNames", []).append(host)
+            if listener.tls_secret in expiries:
+                status["certificateExpiry"] = f"{expiries[listener.tls_secret]:%FT%TZ}"
         found.append(status)
     return tuple(found)
+
+
+def hosts_to_certify(blueprint: Blueprint, services: Mapping[str, Object]) -> dict[str, list[str]]:
+    """Return the hosts for each Secret that the operator fills. Listeners may share a Secret."""
+    hosts: dict[str, list[str]] = {}
+    for listener in blueprint.listeners:
+        if listener.tls_secret and listener.operator_issues:
+            # Pod annotations are no source of names, because the permission to edit a pod must not yield certificates.
+            known = _certificate_hosts(blueprint, listener, services, advertised=())
+            # Until a load balancer has an address, brokers advertise the names of their pods.
+            hosts.setdefault(listener.tls_secret, []).extend(known or [_pod_wildcard(blueprint)])
+    return hosts
+
+
+def _pod_wildcard(blueprint: Blueprint) -> str:
+    return f"*.{blueprint.service_host(blueprint.headless_service)}"
 
 
 def cluster_bootstrap(blueprint: Blueprint) -> str:
@@ -218,7 +241,7 @@ def _certificate_hosts(
         short = blueprint.bootstrap_service
         in_namespace = f"{short}.{blueprint.namespace}"
         hosts: list[str | None] = [short, in_namespace, f"{in_namespace}.svc", blueprint.service_host(short)]
-        defaults = [f"*.{blueprint.service_host(blueprint.headless_service)}"]
+        defaults = [_pod_wildcard(blueprint)]
     else:
         hosts = [_bootstrap_host(blueprint, listener, services)]
         # The Services have their addresses before the pods exist, and the pods wait for the certificate.

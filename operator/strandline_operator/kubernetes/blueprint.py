@@ -45,6 +45,7 @@ HOST_KEY: Final = "kubernetes.io/hostname"
 # StatefulSet annotation with the inputs of its pod template; see `Origin`.
 ANNOTATION_ORIGIN: Final = "strandline.io/built-from"
 ENVIRONMENT_PREFIX = "STRANDLINE_OPERATOR_"
+_CERTIFICATE_LIFETIMES_S = range(120, 3650 * 86_400 + 1)
 _PULL_POLICIES = ("Always", "IfNotPresent", "Never")
 # Enough to start a broker, and small enough to schedule anywhere. Production installations should set their own.
 _DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}}
@@ -77,7 +78,15 @@ _MAX_LABEL_LENGTH: Final = 63
 # `kubectl rollout restart` owns this annotation, so the operator does not apply it.
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 # These settings describe the operator itself, and are excluded from the settings digest.
-_OWN_SETTINGS = ("image", "identity", "namespace", "own_namespace", "clusters_at_once", "tls_routes")
+_OWN_SETTINGS = (
+    "image",
+    "identity",
+    "namespace",
+    "own_namespace",
+    "clusters_at_once",
+    "tls_routes",
+    "certificate_lifetime_s",
+)
 # These decide whether a pod template is accepted, and never change an accepted one.
 _PERMISSION_SWITCHES = ("allow_host_path", "allow_privileged", "allow_root")
 _PERMISSIONS = (*_PERMISSION_SWITCHES, "allowed_capabilities")
@@ -96,6 +105,7 @@ NOT_IN_PODS: Final = frozenset(
         "storage",
         "bootstrap",
         "tenants",
+        "certificateAuthority",
     }
 )
 # Fields of a listener that affect only its Services and routes. A field that an earlier version had must not be added,
@@ -128,7 +138,8 @@ class OperatorSettings:
     owner of each volume, for storage that ignores fsGroup (hostPath). `platform_assigns_ids` leaves the user, the group
     and fsGroup of pods unset. `rack_keys` are the node labels that Clusters may use as racks. `clusters_at_once` limits
     how many Clusters restart brokers concurrently after the operator or its settings change. `tls_routes` means that the
-    operator has permissions for TLSRoutes. The `allow` fields make up `pod_permissions`.
+    operator has permissions for TLSRoutes. The `allow` fields make up `pod_permissions`. `certificate_lifetime_s` applies
+    to the listener certificates that the operator issues.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.2.0"
@@ -145,6 +156,7 @@ class OperatorSettings:
     tls_routes: bool = False
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
     clusters_at_once: int = 1
+    certificate_lifetime_s: int = 365 * 86_400
     allow_host_path: bool = False
     allow_privileged: bool = False
     allow_root: bool = False
@@ -198,6 +210,10 @@ def _converted(name: str, text: str) -> Any:
         if text.lower() not in ("true", "false"):
             raise SettingsError(f"{key}: {text!r} is neither true nor false")
         return text.lower() == "true"
+    if name == "certificate_lifetime_s":
+        if not (text.isascii() and text.isdigit() and int(text) in _CERTIFICATE_LIFETIMES_S):
+            raise SettingsError(f"{key}: {text!r} is not a number of seconds between 120 and ten years")
+        return int(text)
     if name == "clusters_at_once":
         if not (text.isascii() and text.isdigit() and int(text) > 0):
             raise SettingsError(f"{key}: {text!r} is not a positive integer")
@@ -245,6 +261,8 @@ class ClientListener:
     balancer_class: str | None = None
     source_ranges: tuple[str, ...] = ()
     parent_refs: tuple[Mapping[str, Any], ...] = field(default=(), hash=False)
+    operator_issues: bool = False
+    """Whether the operator issues the certificate in `tls_secret`."""
 
     @property
     def slug(self) -> str:
@@ -270,7 +288,7 @@ class ClientListener:
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """The user-provided Secrets that brokers need in order to start."""
+        """The Secrets that brokers need in order to start."""
         return tuple(name for name in (self.tls_secret, self.client_ca_secret) if name)
 
     def advertised_host_of(self, broker_id: int | str) -> str | None:
@@ -287,6 +305,7 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             type=entry.get("type", CLUSTER_IP),
             advertised_host=entry.get("advertisedHost"),
             tls_secret=(entry.get("tls") or {}).get("secretName"),
+            operator_issues=(entry.get("tls") or {}).get("issuer") == "Operator",
             authentication=(entry.get("authentication") or {}).get("type", NO_AUTHENTICATION),
             additional_mechanisms=tuple(
                 sorted((entry.get("authentication") or {}).get("additionalMechanisms") or ())
@@ -428,6 +447,17 @@ class Blueprint:
     def token_secret(self) -> str:
         """Name of the Secret with which brokers authenticate each other."""
         return f"{self.name}-inter-broker"
+
+    @property
+    def ca_secret(self) -> str:
+        """Name of the Secret with the CA that signs listener certificates."""
+        supplied: str = (self.cluster.spec.get("certificateAuthority") or {}).get("secretName", "")
+        return supplied or f"{self.name}-ca"
+
+    @property
+    def ca_config_map(self) -> str:
+        """Name of the ConfigMap that publishes the CA's certificate."""
+        return f"{self.name}-ca"
 
     def pod_name(self, broker_id: int) -> str:
         """Return the name of a broker's pod, which is also its Lease's."""
@@ -614,6 +644,9 @@ def _pod_fields(spec: Mapping[str, Any]) -> dict[str, Any]:
             {key: value for key, value in entry.items() if key not in _LISTENER_FIELDS_NOT_IN_PODS}
             for entry in found["listeners"]
         ]
+        for entry in found["listeners"]:
+            if entry.get("tls"):
+                entry["tls"] = {key: value for key, value in entry["tls"].items() if key != "issuer"}
     return found
 
 

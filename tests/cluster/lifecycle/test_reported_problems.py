@@ -89,7 +89,9 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
             for kind in Kind:
                 demo.broker.problems.report(kind, "the cause", demo.partition)
                 await asyncio.sleep(11)
-                is_ready = str(kind not in (Kind.PARTITION_UNAVAILABLE, Kind.REQUESTS_FAILING))
+                is_ready = str(
+                    kind not in (Kind.PARTITION_UNAVAILABLE, Kind.REQUESTS_FAILING, Kind.CERTIFICATE_EXPIRED)
+                )
                 assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == (is_ready, kind)
                 unprotected = kind in (
                     Kind.UPLOADS_FAILING,

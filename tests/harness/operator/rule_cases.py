@@ -124,6 +124,7 @@ def _config(**config: str | int) -> Change:
 
 
 FIVE_OPERATIONS = ["Read", "Write", "Create", "Delete", "Alter"]
+ISSUED = {"secretName": "issued", "issuer": "Operator"}
 BY_CERTIFICATE = {"type": "tls", "clientCa": {"secretName": "ca"}}
 
 
@@ -332,6 +333,39 @@ CASES = [
         CLUSTER,
         _login({"type": "scram-sha-512", "clientCa": {"secretName": "ca"}}),
         "clientCa applies only to type tls",
+    ),
+    Case("an issued certificate", CLUSTER, _login(BY_CERTIFICATE, tls=ISSUED)),
+    Case("an issuer without a Secret", CLUSTER, _listener(tls={"issuer": "Operator"}), "secretName"),
+    Case("an issued Secret's name", CLUSTER, _listener(tls=ISSUED | {"secretName": "a/B"}), "not a valid name"),
+    Case("issued for unknown nodes", CLUSTER, _listener(type="NodePort", tls=ISSUED), "set advertisedHost"),
+    Case("issued for a node port", CLUSTER, _listener(type="NodePort", tls=ISSUED, advertisedHost="k.example")),
+    Case(
+        "the operator's CA in a pod",
+        CLUSTER,
+        lambda c: _listener(tls=ISSUED | {"secretName": f"{c['metadata']['name']}-ca"})(c),
+        "whose key brokers must not get",
+    ),
+    Case(
+        "a supplied CA in a pod",
+        CLUSTER,
+        lambda c: c["spec"].update(
+            certificateAuthority={"secretName": "issued"}, listeners=[{"name": "A", "port": 9092, "tls": ISSUED}]
+        ),
+        "whose key brokers must not get",
+    ),
+    Case(
+        "the operator's CA for clients",
+        CLUSTER,
+        _login({"type": "tls", "clientCa": {"secretName": "issued"}}, tls=ISSUED),
+        "signs no client certificates",
+    ),
+    Case(
+        "a Secret that is issued and provided",
+        CLUSTER,
+        lambda c: c["spec"].update(listeners=[
+            {"name": "A", "port": 9092, "tls": ISSUED}, {"name": "B", "port": 9093, "tls": {"secretName": "issued"}},
+        ]),
+        "need the same tls.issuer",
     ),
     Case("login by token", CLUSTER, _login({"type": "oauth"}, tls={"secretName": "s"})),
     Case("another issuer", CLUSTER, _login({"type": "oauth", "issuer": "https://x"}, tls={"secretName": "s"})),

@@ -32,7 +32,7 @@ def test_an_example_is_accepted_and_fits_together(path: Path) -> None:
     clusters = {d.object["metadata"]["name"]: d.object for d in found.documents if d.key[0] == "Cluster"}
     topics = [d.object for d in found.documents if d.key[0] == "Topic"]
     assert len(clusters) == 1
-    assert topics or any(document.key[0] == "Mirror" for document in found.documents)
+    assert topics or any(document.key[0] in ("Mirror", "User") for document in found.documents)
     for user in (d.object for d in found.documents if d.key[0] == "User"):
         method = user["spec"].get("authentication", {"type": "oauth"})  # A ServiceAccount uses its token.
         listeners = clusters[user["spec"]["clusterRef"]["name"]]["spec"]["listeners"]

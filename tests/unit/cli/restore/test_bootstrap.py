@@ -170,6 +170,14 @@ def test_a_late_topic_replaces_the_restored_one_unless_that_was_edited(tmp_path,
 
 
 @scenario
+async def test_a_restore_warns_that_a_generated_ca_is_lost(tmp_path):
+    listeners = [{"name": "TLS", "port": 9093, "tls": {"secretName": "tls", "issuer": "Operator"}}]
+    async with site(tmp_path, await lost_cluster(), listeners=listeners) as new:
+        status = await new.reaches("Completed")
+        assert "CA is not in the bucket" in str(status["warnings"])
+
+
+@scenario
 async def test_a_deleted_topic_that_lost_an_object_does_not_stall_the_restore(tmp_path):
     bucket = await lost_cluster()
     intact, broken = (

@@ -172,6 +172,7 @@ def test_these_fields_do_not_affect_pods(field: str) -> None:
         "networkPolicy": {"clients": []},
         "storage": {"size": "99Gi"},
         "tenants": [{"namespace": "shop"}],
+        "certificateAuthority": {"secretName": "own"},
     }
     before, after = (blueprint_of_spec(spec) for spec in ({}, {field: values[field]}))
     assert pod_template(before) == pod_template(after)

@@ -1,0 +1,134 @@
+"""Reports certificates that expire soon or have expired, as problems and as a metric.
+
+It covers the chain and the client CAs that each listener has loaded, and the CA files for the bucket and the token issuer.
+The certificates between brokers never expire. An expiry fails no probe, because that would close the other listeners too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strandline_broker.problems import Kind, Problems
+from strandline_cluster.validation.quantity import format_time
+
+if TYPE_CHECKING:
+    from strandline_broker.net.tls import LoadedFiles
+
+logger = logging.getLogger(__name__)
+
+CHECK_INTERVAL_S: Final = 5.0
+_DAY_MS: Final = 86_400_000
+_MAX_NOTICE_MS: Final = 30 * _DAY_MS
+# Replacing a CA takes longer, because its clients must change too.
+_MAX_CA_NOTICE_MS: Final = 90 * _DAY_MS
+# A larger file is a collection of public roots, in which some unused root is always about to expire.
+_MAX_PRIVATE_CAS: Final = 20
+
+
+class Use(StrEnum):
+    """What a file of certificates is for. Each value is a label of the metric."""
+
+    SERVER = "server"
+    CLIENT_CA = "client_ca"
+    BUCKET_CA = "bucket_ca"
+    TOKEN_ISSUER_CA = "token_issuer_ca"  # noqa: S105 - not a password
+
+
+_PLACES: Final = {
+    Use.SERVER: "the chain of listener {}",
+    Use.CLIENT_CA: "the client CAs of listener {}",
+    Use.BUCKET_CA: "the CAs of the bucket",
+    Use.TOKEN_ISSUER_CA: "the CAs of the token issuer",
+}
+
+
+class _Certificate(NamedTuple):
+    expiry_ms: int
+    warning_ms: int
+    """When the warning begins."""
+    subject: str
+
+
+class CertificateWatch:
+    """`listeners` returns the loaded files by listener name. `ca_paths` has the other CA files, if they are set."""
+
+    def __init__(
+        self,
+        listeners: Callable[[], Mapping[str, LoadedFiles]],
+        ca_paths: Mapping[Use, str | None],
+        problems: Problems,
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._listeners = listeners
+        self._ca_paths = {use: Path(path) for use, path in ca_paths.items() if path}
+        self._problems = problems
+        self._now_ms = now_ms
+        self.expiries_s: dict[tuple[str, str], float] = {}
+        """The next expiry in each file as a Unix time, by use and listener. A file with unknown dates is absent."""
+
+    async def check(self) -> None:
+        """Update the problems and `expiries_s`. Raises OSError if a CA file cannot be read."""
+        for listener, files in self._listeners().items():
+            chain = await asyncio.to_thread(_parse, files.chain, Use.SERVER)
+            # Beyond the first issuer, clients may know another path to a root.
+            self._report(Use.SERVER, listener, chain, essential=min(chain[:2], default=None))
+            if files.client_cas:
+                cas = await asyncio.to_thread(_parse, files.client_cas, Use.CLIENT_CA)
+                self._report(Use.CLIENT_CA, listener, cas, essential=max(cas, default=None))
+        for use, path in self._ca_paths.items():
+            pem = await asyncio.to_thread(path.read_bytes)
+            self._report(use, "", await asyncio.to_thread(_parse, pem, use), essential=None)
+
+    def _report(
+        self, use: Use, listener: str, certificates: Sequence[_Certificate], *, essential: _Certificate | None
+    ) -> None:
+        """Report one file. Clients fail once its `essential` certificate has expired."""
+        now_ms, key = self._now_ms(), f"{use} {listener}"
+        self.expiries_s.pop((use.value, listener), None)
+        if certificates:
+            self.expiries_s[use.value, listener] = min(certificates).expiry_ms / 1000
+        expired = essential if essential is not None and essential.expiry_ms <= now_ms else None
+        ending = [certificate for certificate in certificates if certificate.warning_ms <= now_ms]
+        expiring = min(ending) if ending and expired is None else None
+        for kind, certificate in ((Kind.CERTIFICATE_EXPIRED, expired), (Kind.CERTIFICATE_EXPIRING, expiring)):
+            if certificate is None:
+                self._problems.clear(kind, key=key)
+                continue
+            verb = "expired" if certificate.expiry_ms <= now_ms else "expires"
+            what = f"the certificate '{certificate.subject}' in {_PLACES[use].format(listener)}"
+            self._problems.report(kind, f"{what} {verb} at {format_time(certificate.expiry_ms)}", key=key)
+
+
+@functools.lru_cache(maxsize=32)
+def _parse(pem: bytes, use: Use) -> Sequence[_Certificate]:
+    """Return the certificates of a file whose expiry matters. A chain keeps its order."""
+    from cryptography import x509  # The import is slow, and only brokers with TLS need it.
+
+    certificates = []
+    try:
+        for position, parsed in enumerate(x509.load_pem_x509_certificates(pem)):
+            start_ms = int(parsed.not_valid_before_utc.timestamp() * 1000)
+            expiry_ms = int(parsed.not_valid_after_utc.timestamp() * 1000)
+            limit_ms = _MAX_NOTICE_MS if use is Use.SERVER and position == 0 else _MAX_CA_NOTICE_MS
+            # Issuers renew long before the last tenth, so a short lifetime alone causes no warning.
+            notice_ms = min(limit_ms, (expiry_ms - start_ms) // 10)
+            certificates.append(
+                _Certificate(expiry_ms, expiry_ms - notice_ms, parsed.subject.rfc4514_string())
+            )
+    except (ValueError, x509.InvalidVersion) as error:
+        logger.warning(
+            "the expiry of a %s certificate is unknown, so no warning will precede it: %s", use, error
+        )
+        return []
+    if use is Use.SERVER:
+        return certificates
+    if len(certificates) > _MAX_PRIVATE_CAS:
+        return [max(certificates)]
+    # A renewed CA supersedes its former certificate.
+    return list({certificate.subject: certificate for certificate in sorted(certificates)}.values())

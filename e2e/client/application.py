@@ -1,0 +1,96 @@
+"""An application that has only its User's Secret, in `/var/run/kafka`. Each command prints its result as JSON.
+
+create                 creates the topic, and returns its min.insync.replicas
+write [NAME=VALUE...]  writes to each partition with these extra settings, and returns the errors
+read COUNT             returns the first values
+reconnect              connects to every broker again and again until the file /data/stop exists
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import sys
+import time
+from collections import Counter, defaultdict
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+
+SECRET, TOPIC, PARTITIONS, TIMEOUT_S = Path("/var/run/kafka"), "shop.orders", 4, 60.0
+SETTINGS: dict[str, Any] = {
+    **{
+        name: (SECRET / name).read_text()
+        for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism")
+    },
+    **{f"sasl.{name}": (SECRET / name).read_text() for name in ("username", "password")},
+    "ssl.ca.pem": (SECRET / "ca.crt").read_text(),
+}
+
+
+def create() -> str:
+    """Create the topic with the cluster's defaults."""
+    admin, topic = AdminClient(SETTINGS), ConfigResource("topic", TOPIC)
+    admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(TIMEOUT_S)
+    assert not write()
+    return str(admin.describe_configs([topic])[topic].result(TIMEOUT_S)["min.insync.replicas"].value)
+
+
+def write(*overrides: str) -> list[str]:
+    """Write with a new client, until the first error."""
+    errors: list[object] = []
+    settings = (
+        SETTINGS
+        | {"message.timeout.ms": int(TIMEOUT_S * 1000)}
+        | dict(override.split("=") for override in overrides)
+    )
+    producer = Producer(settings | {"error_cb": errors.append})
+    for partition in range(PARTITIONS):
+        producer.produce(
+            TOPIC, "librdkafka", partition=partition, on_delivery=lambda error, _: errors.append(error)
+        )
+    while producer.flush(0.2) and not any(errors):
+        pass
+    return [str(error) for error in errors if error]
+
+
+def read(count: str) -> list[str]:
+    """Read as a member of a group."""
+    with closing(
+        Consumer(SETTINGS | {"group.id": "shop.readers", "auto.offset.reset": "earliest"})
+    ) as consumer:
+        consumer.subscribe([TOPIC])
+        return [(message.value() or b"").decode() for message in consumer.consume(int(count), TIMEOUT_S)]
+
+
+def reconnect() -> dict[str, Any]:
+    """Return the errors, and the number of handshakes by host and serial number."""
+    context = ssl.create_default_context(cadata=SETTINGS["ssl.ca.pem"])
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    admin = AdminClient(SETTINGS)
+    handshakes: dict[str, Counter[str]] = defaultdict(Counter)
+    errors = []
+    while not Path("/data/stop").exists():
+        errors += write()
+        for broker in admin.list_topics(timeout=TIMEOUT_S).brokers.values():
+            try:
+                with (
+                    socket.create_connection((broker.host, broker.port), TIMEOUT_S) as connection,
+                    context.wrap_socket(connection, server_hostname=broker.host) as stream,
+                ):
+                    handshakes[broker.host][str((stream.getpeercert() or {})["serialNumber"])] += 1
+            except OSError as error:
+                errors.append(f"{broker.host}: {error!r}")
+        # Each broker's count of certificates tells the test when to stop.
+        Path("/data/seen").write_text(" ".join(str(len(handshakes[host])) for host in sorted(handshakes)))
+        time.sleep(0.5)
+    return {"errors": errors, "handshakes": handshakes}
+
+
+if __name__ == "__main__":
+    commands: dict[str, Any] = {"create": create, "write": write, "read": read, "reconnect": reconnect}
+    print(json.dumps(commands[sys.argv[1]](*sys.argv[2:])))

@@ -1,0 +1,52 @@
+"""Builds Java programs with their own runtime, for the `/data` directory of a client pod."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from benchmarks.kafka_jars import KafkaUnavailableError, ensure_jars
+
+from e2e.environment import ROOT
+
+JAVA_MODULES = (
+    "java.base,java.logging,java.management,java.naming,java.security.jgss,java.security.sasl,jdk.crypto.ec,"
+    "jdk.unsupported"
+)
+JARS = (
+    "kafka-clients",
+    "kafka-streams",
+    "slf4j-api",
+    "jose4j",
+    "jackson-core",
+    "jackson-databind",
+    "jackson-annot",
+)
+JAVA = (
+    "/data/jre/bin/java", "-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/data:/data/*",
+    "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:///var/run/kafka/token",
+)  # fmt: skip
+
+
+def build_program(source: Path, folder: Path) -> Path:
+    """Return a new directory in `folder` with the program, Kafka's jars and a runtime."""
+    try:
+        jars = [
+            jar
+            for jar in ensure_jars(ROOT / "tests/foreign/programs/pom.xml").glob("*.jar")
+            if jar.name.startswith(JARS)
+        ]
+    except KafkaUnavailableError as missing:
+        pytest.skip(str(missing))
+    content = folder / "content"
+    content.mkdir()
+    for command in (
+        ("javac", "-d", content, "-cp", ":".join(map(str, jars)), source),
+        ("jlink", "--add-modules", JAVA_MODULES, "--output", content / "jre"),
+    ):
+        subprocess.run([str(word) for word in command], check=True, timeout=300)
+    for jar in jars:
+        shutil.copy(jar, content)
+    return content

@@ -1,0 +1,61 @@
+# A cluster for production data. Edit the lines marked CHANGE. It needs the namespace kafka, and in it the Secret
+# bucket-credentials with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/guides/install.md has the commands.
+apiVersion: strandline.io/v1alpha1
+kind: Cluster
+metadata:
+  name: production
+  namespace: kafka
+spec:
+  replicas: 3
+  config:
+    min.insync.replicas: "2" # acks=all needs two volumes; with the default of 1, a single volume may have the only copy
+  podSpread: Required
+  rack:
+    topologyKey: topology.kubernetes.io/zone # CHANGE to kubernetes.io/hostname if you have fewer than three zones
+  pod:
+    resources:
+      requests: {cpu: "2", memory: 4Gi}
+      limits: {memory: 4Gi} # includes the page cache; a CPU limit would add latency
+  storage:
+    size: 100Gi # of the default storage class; className selects another
+  listeners:
+    - name: CLIENTS
+      port: 9093
+      tls: {secretName: production-tls, issuer: Operator} # the operator creates and renews this Secret
+      authentication: {type: scram-sha-512}
+  authorization:
+    type: simple
+    superUsers: [admin]
+  kafkaAdmin: CreatedByKafka # Kafka clients cannot change the Topics that you keep in Git
+  tenants:
+    - namespace: shop # CHANGE: one entry for each namespace with applications
+      limits: {topics: 100, partitions: 1000}
+  networkPolicy:
+    clients:
+      - namespaceSelector:
+          matchExpressions:
+            - {key: kubernetes.io/metadata.name, operator: In, values: [kafka, shop]} # CHANGE with the tenants
+    monitoring:
+      - namespaceSelector:
+          matchLabels: {kubernetes.io/metadata.name: monitoring} # CHANGE to the namespace of Prometheus
+  tiering:
+    bucket: example-records # CHANGE
+    region: us-east-1 # CHANGE; outside AWS, also set endpointUrl
+    credentialsSecret: {name: bucket-credentials}
+  brokerConfig:
+    default_replication_factor: 3 # for topics that Kafka clients create; give each Topic object `replicas: 3`
+    tiering_restore_point_interval_ms: 300000 # a restore loses the records after the last restore point
+  # If the namespace is lost, this manifest restores the cluster from the bucket.
+  bootstrap:
+    fromBucket: IfPresent
+    recoveryTarget: Point # keeps transactions whole
+---
+# The operator writes the administrator's client settings to the Secret admin.
+apiVersion: strandline.io/v1alpha1
+kind: User
+metadata:
+  name: admin
+  namespace: kafka
+spec:
+  clusterRef: {name: production}
+  authentication: {type: scram-sha-512}

@@ -1,0 +1,215 @@
+"""A certificate authority (CA) that signs server certificates. No I/O.
+
+A CA and a server certificate are both stored as the three PEM files of a TLS Secret, as cert-manager writes them:
+`tls.crt` has the certificate followed by its issuers, `tls.key` has its key, and `ca.crt` has the roots that clients trust.
+"""
+
+from __future__ import annotations
+
+import functools
+import ipaddress
+import secrets
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final, TypeAlias
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+CHAIN_FILE: Final = "tls.crt"
+KEY_FILE: Final = "tls.key"
+ROOTS_FILE: Final = "ca.crt"
+CA_LIFETIME: Final = timedelta(days=3650)
+# Certificates are backdated, so that a client with a slow clock accepts them.
+_MAX_BACKDATING: Final = timedelta(hours=1)
+
+Files: TypeAlias = Mapping[str, bytes]
+PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+
+class UnusableCertificateError(ValueError):
+    """The files of a Secret cannot be used. The message has the cause, and never quotes a file."""
+
+
+@dataclass(frozen=True, slots=True)
+class Authority:
+    """`chain` leads from the certificate of `key` to a root. `trusted` has that root, and another during a rotation."""
+
+    key: PrivateKey
+    chain: Sequence[x509.Certificate]
+    trusted: Sequence[x509.Certificate]
+
+    @classmethod
+    def load(cls, files: Files, now: datetime) -> Authority:
+        """Load a CA whose certificates clients would accept now. Raises UnusableCertificateError."""
+        key, certificates = load_key_pair(files)
+        if not _may_sign(certificates[0]):
+            raise UnusableCertificateError(f"{CHAIN_FILE} lacks CA:TRUE or the key usage keyCertSign")
+        trusted = _load_certificates(files, ROOTS_FILE) if files.get(ROOTS_FILE) else certificates
+        chain = _chain_to_root(certificates[0], [*certificates, *trusted])
+        if chain[-1] not in trusted or chain[-1].issuer != chain[-1].subject:
+            raise UnusableCertificateError(f"{ROOTS_FILE} lacks the root certificate of {CHAIN_FILE}")
+        for certificate in chain:
+            start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+            if not start <= now < end:
+                raise UnusableCertificateError(
+                    f"{certificate.subject.rfc4514_string()} is valid only from {start:%FT%TZ} to {end:%FT%TZ}"
+                )
+        return cls(key, chain, trusted)
+
+    @property
+    def expiry(self) -> datetime:
+        """When the first certificate of the chain expires."""
+        return min(certificate.not_valid_after_utc for certificate in self.chain)
+
+    @property
+    def trusted_pem(self) -> bytes:
+        """The certificates for clients. They are encoded again, so a key in the same file is never published."""
+        return _encode_certificates(self.trusted)
+
+    def issue(self, names: Iterable[x509.GeneralName], now: datetime, lifetime: timedelta) -> Files:
+        """Return a new key and a certificate that is valid only for servers, and no longer than the CA."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        certificate = (
+            _builder(key, now, min(lifetime, self.expiry - now), is_ca=False)
+            .subject_name(_common_name("Strandline broker"))
+            .issuer_name(self.chain[0].subject)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+            .add_extension(self._key_identifier(), critical=False)
+            .sign(self.key, hashes.SHA256())
+        )
+        # The chain includes the root, so that brokers report its expiry too.
+        chain = _encode_certificates([certificate, *self.chain])
+        return {CHAIN_FILE: chain, KEY_FILE: _encode_key(key), ROOTS_FILE: self.trusted_pem}
+
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        # Tools derive identifiers differently, and clients find the issuer by the identifier that it states.
+        for extension in self.chain[0].extensions:
+            if isinstance(extension.value, x509.SubjectKeyIdentifier):
+                return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+
+
+def create_authority(now: datetime, lifetime: timedelta = CA_LIFETIME) -> Files:
+    """Return the files of a new root CA. Its name is unique, because a client may trust several of them."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = _common_name(f"Strandline CA {secrets.token_hex(4)}")
+    builder = _builder(key, now, lifetime, is_ca=True).subject_name(name).issuer_name(name)
+    pem = _encode_certificates([builder.sign(key, hashes.SHA256())])
+    return {CHAIN_FILE: pem, KEY_FILE: _encode_key(key), ROOTS_FILE: pem}
+
+
+def load_key_pair(files: Files) -> tuple[PrivateKey, list[x509.Certificate]]:
+    """Return a key and the chain that begins with its certificate. Raises UnusableCertificateError."""
+    chain, key = _load_certificates(files, CHAIN_FILE), _load_key(files.get(KEY_FILE, b""))
+    if chain[0].public_key() != key.public_key():
+        raise UnusableCertificateError(f"{KEY_FILE} is not the key of the first certificate in {CHAIN_FILE}")
+    return key, chain
+
+
+def alternative_name(host: str) -> x509.GeneralName:
+    """Return the subject alternative name for a host name or an IP address."""
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.lower().rstrip("."))
+
+
+def alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+    """Return the names for which a certificate is valid."""
+    for extension in certificate.extensions:
+        if isinstance(extension.value, x509.SubjectAlternativeName):
+            return list(extension.value)
+    return []
+
+
+def _builder(key: PrivateKey, now: datetime, lifetime: timedelta, *, is_ca: bool) -> x509.CertificateBuilder:
+    usage = x509.KeyUsage(
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - min(_MAX_BACKDATING, lifetime / 10))
+        .not_valid_after(now + lifetime)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _may_sign(certificate: x509.Certificate) -> bool:
+    values = [extension.value for extension in certificate.extensions]
+    is_ca = any(value.ca for value in values if isinstance(value, x509.BasicConstraints))
+    return is_ca and all(value.key_cert_sign for value in values if isinstance(value, x509.KeyUsage))
+
+
+def _chain_to_root(start: x509.Certificate, candidates: Iterable[x509.Certificate]) -> list[x509.Certificate]:
+    """Return a certificate and its issuers, as far as they are known. A renewed issuer is preferred."""
+    newest_first = sorted(candidates, key=lambda certificate: certificate.not_valid_after_utc, reverse=True)
+    chain = [start]
+    while chain[-1].issuer != chain[-1].subject:
+        issuers = [
+            issuer for issuer in newest_first if issuer not in chain and _has_signed(issuer, chain[-1])
+        ]
+        if not issuers:
+            break
+        chain.append(issuers[0])
+    return chain
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _load_certificates(files: Files, name: str) -> list[x509.Certificate]:
+    try:
+        certificates = x509.load_pem_x509_certificates(files.get(name, b""))
+        for certificate in certificates:  # These parts are parsed at their first use.
+            _ = certificate.extensions, certificate.subject, certificate.issuer, certificate.public_key()
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension):
+        raise UnusableCertificateError(f"{name} is missing, or is not a valid PEM certificate") from None
+    return certificates
+
+
+@functools.lru_cache(maxsize=256)  # Loading validates an RSA key, which is too slow for every pass.
+def _load_key(pem: bytes) -> PrivateKey:
+    try:
+        key = serialization.load_pem_private_key(pem, password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise UnusableCertificateError(f"{KEY_FILE} is missing, encrypted, or not a PEM key") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        raise UnusableCertificateError(f"{KEY_FILE} is neither an RSA key nor an ECDSA key")
+    return key
+
+
+def _common_name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _encode_certificates(certificates: Iterable[x509.Certificate]) -> bytes:
+    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
+
+
+def _encode_key(key: PrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
