@@ -25,7 +25,7 @@ define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Strandline needs Python 3.11 or newer; set PYTHON=...")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
-	@{ $(BIN)/pip install --disable-pip-version-check --no-compile --editable '.$(1)' || echo failed; } | { \
+	@{ $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
 	    Collecting\ *) printf '%s ' "$${name%%[!A-Za-z0-9._-]*}" ;; \
 	    "Installing collected") printf '\nunpacking all of them\n' ;; \
@@ -65,13 +65,20 @@ kind-check:
 kind-down: ## delete the cluster of `make kind` with all its records [docker, kind]
 	@$(PYTHON) -m e2e.kind down
 
+CORES = $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Number of parallel test workers.
 WORKERS ?= auto
 # Tests with real processes wait for about half of their time, so two of them share a core.
-WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $$(nproc))),$(WORKERS))
+WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $(CORES))),$(WORKERS))
 .PHONY: test
 test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them serially
 	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+
+.PHONY: test-portable
+test-portable: $(STAMP) ## the types as on macOS, then `run` and `test` without the calls that only Linux has [ps]
+	$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
+	PYTHONPATH='$(CURDIR)/tests/portable' $(BIN)/python -m pytest tests/portable
+	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test
 
 .PHONY: test-system
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
@@ -186,7 +193,7 @@ SEEDS ?= 0:200
 MODE ?= replication
 .PHONY: simulate
 simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
-	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
+	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
 
 COMMIT ?= c2ed819b
 .PHONY: upgrade

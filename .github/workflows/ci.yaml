@@ -1,4 +1,4 @@
-# Runs `.ci/run` with the oldest supported Python and with the Python of the image.
+# Runs `.ci/run` with the oldest supported Python and with the Python of the image, and `make test` and `make run` on macOS.
 name: ci
 on:
   pull_request:
@@ -34,3 +34,17 @@ jobs:
           name: logs-${{ matrix.python }}
           path: .cache/ci
           include-hidden-files: true
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make test
+      - name: make run
+        run: .venv/bin/python -m pytest tests/portable

@@ -256,18 +256,21 @@ MIN_FILE_LIMIT: Final = 256
 RESERVED: Final = 128
 """Descriptors reserved for the store, the bucket, the HTTP port, other brokers and briefly opened files."""
 _UNLIMITED: Final = 1 << 20
+_OPEN_MAX: Final = 10_240
+"""macOS reports no hard limit, but may reject a soft limit above this one."""
 
 
 def raise_limit() -> int:
     """Raise the soft open file limit to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
-        wanted = _UNLIMITED if hard == resource.RLIM_INFINITY else hard
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            soft = wanted
-        except (OSError, ValueError) as error:
-            logger.warning("cannot raise the open file limit above %d: %s", soft, error)
+        for wanted in (_UNLIMITED, max(soft, _OPEN_MAX)) if hard == resource.RLIM_INFINITY else (hard,):
+            try:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            except (OSError, ValueError) as error:
+                logger.warning("cannot raise the open file limit above %d, to %d: %s", soft, wanted, error)
+            else:
+                return wanted
     return _UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 

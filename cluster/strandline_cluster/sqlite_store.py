@@ -98,6 +98,7 @@ def connect(path: str, *, durable: bool = True) -> sqlite3.Connection:
     )
     # With FULL, an acknowledged write survives a power failure. An ISR or an epoch must never be rolled back.
     try:
+        connection.execute("PRAGMA fullfsync=ON")  # takes effect only where F_FULLFSYNC exists
         connection.execute(f"PRAGMA synchronous={'FULL' if durable else 'NORMAL'}")
     except sqlite3.Error:
         connection.close()

@@ -51,6 +51,7 @@ class Volume:
             for step in (16 << 20, 1 << 20, 64 << 10, 4 << 10):
                 with contextlib.suppress(OSError):
                     for _ in iter(int, 1):
+                        assert hasattr(os, "posix_fallocate"), "these volumes exist only on Linux"
                         os.posix_fallocate(file.fileno(), taken, step)
                         taken += step
             if leave:

@@ -14,6 +14,8 @@ from collections import deque
 from pathlib import Path
 from types import TracebackType
 
+import psutil
+
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 120.0
 _INTERNAL_TOPIC_SETTINGS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
@@ -196,16 +198,9 @@ def _read_pid(path: Path) -> int | None:
 
 def is_descendant(pid: int, ancestor: int) -> bool:
     """Return whether `pid` is a descendant of `ancestor` that has not been reaped yet."""
-    for _ in range(8):
-        try:
-            state, parent = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[:2]
-        except (FileNotFoundError, ProcessLookupError):
-            return False
-        if state in "ZX":
-            return False
-        pid = int(parent)
-        if pid == ancestor:
-            return True
-        if pid <= 1:
-            return False
-    return False
+    try:
+        process = psutil.Process(pid)
+        is_alive = process.status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
+        return is_alive and any(parent.pid == ancestor for parent in process.parents())
+    except psutil.NoSuchProcess:
+        return False

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 from uuid import uuid4
 
+from strandline_tiered.file_sync import sync_file
 from strandline_tiered.object_store import (
     Content,
     NoSuchObject,
@@ -113,9 +114,9 @@ class DirectoryStore:
                     # The directory often shares a disk with the logs, whose syncs would wait for one large sync.
                     if number % _PIECES_PER_SYNC == 0:
                         file.flush()
-                        os.fsync(file.fileno())
+                        sync_file(file.fileno())
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             try:
                 self._name(Path(temporary), path, os.link if if_absent else os.replace)
             except FileExistsError:
@@ -138,7 +139,7 @@ class DirectoryStore:
             except OSError:  # hard links are unsupported, or this file has too many
                 shutil.copyfile(source, temporary)
                 with temporary.open("rb") as file:
-                    os.fsync(file.fileno())
+                    sync_file(file.fileno())
             self._name(temporary, path, os.replace)
         finally:
             # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
@@ -165,7 +166,7 @@ class DirectoryStore:
         for folder in (directory, *directory.parents):
             descriptor = os.open(folder, os.O_RDONLY)
             try:
-                os.fsync(descriptor)
+                sync_file(descriptor)
                 found[str(folder)] = os.fstat(descriptor).st_ino
             finally:
                 os.close(descriptor)

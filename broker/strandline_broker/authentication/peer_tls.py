@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import ctypes
 import logging
 import os
 import ssl
@@ -30,7 +29,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.tls import NotTlsError
+from strandline_broker.seams import system
 from strandline_cluster.model import LEASE
+from strandline_tiered.file_sync import sync_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -45,7 +46,6 @@ KEY_FILE: Final = "inter-broker.pem"
 MIN_RELIST_INTERVAL_S: Final = 10.0
 """Minimum interval between relists of the Leases, which unauthenticated peers can trigger."""
 _MAX_FILE_BYTES: Final = 64 * 1024
-_MFD_CLOEXEC: Final = 1
 
 
 def plain_brokers(leases: Iterable[BrokerLease], own_id: int) -> list[int]:
@@ -123,10 +123,8 @@ class PeerTls:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # `ssl` loads keys only from files. An in-memory file keeps a hung disk from blocking the event loop.
-        with open(_file_in_memory(), "wb") as file:
-            file.write(self._pem)
-            file.flush()
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        with system.private_file(self._pem) as path:
+            context.load_cert_chain(path)
         return context
 
     def _make_server_context(self, trusted: frozenset[str]) -> ssl.SSLContext:
@@ -140,14 +138,6 @@ class PeerTls:
             except (ssl.SSLError, ValueError) as error:
                 logger.error("a Lease contains an invalid certificate, %.40s...: %s", certificate, error)
         return context
-
-
-def _file_in_memory() -> int:
-    """Create an in-memory file. Uses ctypes because Conda's Python lacks `os.memfd_create`. Raises OSError."""
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(KEY_FILE.encode(), _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return descriptor
 
 
 def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
@@ -176,7 +166,7 @@ def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
         ) as file:
             file.write(pem)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         temporary.replace(path)
     except OSError as error:
         raise OSError(f"{path} cannot be written: {error.strerror}") from error

@@ -27,7 +27,7 @@ from math import inf
 from select import POLLIN, POLLOUT  # epoll has the same values
 from typing import TYPE_CHECKING, Any, Final, TypeVarTuple
 
-from strandline_broker.seams.loop_time import HAS_EPOLL
+from strandline_broker.seams import system
 
 if TYPE_CHECKING:
     from collections import deque
@@ -38,12 +38,13 @@ if TYPE_CHECKING:
 
 _Args = TypeVarTuple("_Args")
 _FIRST_UNTESTED_PYTHON: Final = (3, 14)
+_WAKEUP: Final = (1).to_bytes(8, sys.byteorder)
 _MIN_CANCELLED_TO_PURGE: Final = 100
 
 
 def new_event_loop(selector: TimedSelector) -> asyncio.AbstractEventLoop:
     """Return the fastest loop that is known to work on this system and this version of Python."""
-    if HAS_EPOLL and sys.version_info < _FIRST_UNTESTED_PYTHON:
+    if system.epoll and system.eventfd and sys.version_info < _FIRST_UNTESTED_PYTHON:
         return BrokerLoop(selector)
     return asyncio.SelectorEventLoop(selector)
 
@@ -66,7 +67,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         self._sequence = itertools.count()
         self._cancelled_timers = 0
         super().__init__(selector)
-        self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wakeup_fd = system.eventfd(0, os.O_NONBLOCK | os.O_CLOEXEC)  # equal to the EFD_ flags
         # A thread may still be about to write when the loop closes, so the descriptor lives as long as this object.
         weakref.finalize(self, os.close, self._wakeup_fd).atexit = False
         self.add_reader(self._wakeup_fd, self._reset_wakeup)
@@ -100,11 +101,11 @@ class BrokerLoop(asyncio.SelectorEventLoop):
     ) -> Any:
         """Like `call_soon`, from any thread."""
         handle = self.call_soon(callback, *args, context=context)
-        os.eventfd_write(self._wakeup_fd, 1)
+        os.write(self._wakeup_fd, _WAKEUP)
         return handle
 
     def _reset_wakeup(self) -> None:
-        os.eventfd_read(self._wakeup_fd)
+        os.read(self._wakeup_fd, len(_WAKEUP))
 
     def call_at(
         self, when: float, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None

@@ -6,7 +6,6 @@ readers and the writer share no file position.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import queue
@@ -21,19 +20,13 @@ from pathlib import Path
 from strandline_broker.seams import system
 from strandline_broker.seams.disk import Buffer, DiskError
 from strandline_broker.seams.shrinking import shrink
+from strandline_tiered.file_sync import sync_file
 
 _IOV_MAX = 1024
-_FALLOC_FL_KEEP_SIZE = 1
 _MODE_FILE = 0o640
 _MODE_DIR = 0o750
 _MAX_REMOVAL_DELAY_S = 2.0
 """A removal that was requested this long ago no longer pauses, so removals keep up with any rate of writes."""
-
-_libc = ctypes.CDLL(None, use_errno=True)
-_fallocate = getattr(_libc, "fallocate64", None) or getattr(_libc, "fallocate", None)
-if _fallocate is not None:
-    _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-_syncfs = getattr(_libc, "syncfs", None)
 
 # Descriptors of deleted files, each with the set that counts it. Unlike an executor, this queue is safe in a finalizer.
 _to_close: queue.SimpleQueue[tuple[int, set[int]]] = queue.SimpleQueue()
@@ -196,13 +189,13 @@ class LocalFile:
 
     def allocate(self, length: int) -> None:
         """Preallocate blocks up to `length` without changing the size, if the file system supports it."""
-        if _fallocate is not None and length > self._size:
-            _fallocate(self._fd, _FALLOC_FL_KEEP_SIZE, self._size, length - self._size)
+        if length > self._size:
+            system.preallocate(self._fd, self._size, length - self._size)
 
     def datasync(self) -> None:
         """Make contents and size durable."""
         try:
-            os.fdatasync(self._fd)
+            sync_file(self._fd, data_only=True)
         except OSError as error:
             raise _disk_error(error, self.path) from error
 
@@ -326,7 +319,7 @@ class LocalDisk:
         try:
             fd = os.open(self._path(path), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                os.fsync(fd)
+                sync_file(fd)
             finally:
                 os.close(fd)
         except OSError as error:
@@ -341,15 +334,10 @@ class LocalDisk:
 
     def sync_all(self) -> None:
         """Make all contents and names on the file system durable."""
-        if _syncfs is None:
-            os.sync()
-            return
         try:
             fd = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                if _syncfs(fd) != 0:
-                    code = ctypes.get_errno()
-                    raise OSError(code, os.strerror(code))
+                system.sync_file_system(fd)
             finally:
                 os.close(fd)
         except OSError as error:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import io
 import os
-import select
 import selectors
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-HAS_EPOLL = hasattr(select, "epoll")
+from strandline_broker.seams import system
+
 _MAX_EVENTS = 512
 _MAX_WAIT_S = 3600.0
 """epoll rejects a timeout of over 24 days."""
@@ -47,7 +47,7 @@ class TimedSelector(selectors.DefaultSelector):
             self._schedstat = io.FileIO(schedstat)
         self._runnable_s = self._read_runnable_s(default=0.0)
         # A second handle of the same epoll instance, whose events are not translated.
-        self._epoll = select.epoll.fromfd(os.dup(self.fileno())) if HAS_EPOLL else None
+        self._epoll = system.epoll.fromfd(os.dup(self.fileno())) if system.epoll else None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Wait for events. The loop passes a timeout of zero if it has other work, which is not idle time."""
@@ -60,7 +60,7 @@ class TimedSelector(selectors.DefaultSelector):
 
     def wait(self, deadline: float) -> tuple[list[tuple[int, int]], float]:
         """Wait until a descriptor is ready or the clock reaches `deadline`. Return epoll's own events and the time."""
-        assert self._epoll is not None, "the caller has checked HAS_EPOLL"
+        assert self._epoll is not None, "the caller has checked that the system has epoll"
         started_at = self._monotonic()
         if deadline <= started_at:
             return self._epoll.poll(0, _MAX_EVENTS), started_at

@@ -9,14 +9,13 @@ and no other descriptor in any process. Responses in a socket's buffer need no d
 
 from __future__ import annotations
 
-import fcntl
 import mmap
 import os
-import signal
-import sys
 import time
 from contextlib import suppress
 from typing import Final
+
+from strandline_broker.seams.system import is_only_descriptor
 
 STEP_BYTES: Final = mmap.PAGESIZE * (mmap.PAGESIZE // 8)
 """The size of a huge page, usually 2 MiB. Linux caches a file in aligned units (folios) of at most this size.
@@ -39,7 +38,7 @@ def shrink(path: str, pause_until_s: float) -> None:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         try:
             status = os.fstat(fd)
-            if status.st_size <= STEP_BYTES or status.st_nlink != 1 or not _is_only_descriptor(fd):
+            if status.st_size <= STEP_BYTES or status.st_nlink != 1 or not is_only_descriptor(fd):
                 return
             space = os.fstatvfs(fd)
             has_room = space.f_bavail >= _MIN_FREE_SHARE * space.f_blocks
@@ -49,17 +48,3 @@ def shrink(path: str, pause_until_s: float) -> None:
                     time.sleep(left_s * PAUSE_SHARE)
         finally:
             os.close(fd)
-
-
-def _is_only_descriptor(fd: int) -> bool:
-    """Return whether nothing else has the file open, which is the condition on which Linux grants a write lease."""
-    if sys.platform != "linux":
-        return False
-    try:
-        # An open during the lease signals its holder. SIGURG is ignored, whereas the default, SIGIO, ends the process.
-        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-    except OSError:
-        return False
-    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    return True

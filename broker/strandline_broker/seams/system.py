@@ -1,18 +1,32 @@
 """The system calls that not every operating system has, each with its fallback.
 
 Features are detected one by one, because sandboxes, old kernels and some builds of Python lack them on Linux too.
+`strandline_tiered.file_sync` has the sync of one file. `make test-portable` runs the fallbacks.
 """
 
 from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import mmap
 import os
+import select
+import signal
+import socket
 import struct
-from contextlib import suppress
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from ctypes import c_char_p, c_int, c_int64, c_long, c_size_t, c_void_p
+from functools import cache
+from pathlib import Path
 from typing import Any, Final
+
+from strandline_tiered.file_sync import sync_file
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -34,6 +48,7 @@ _syscall = _c_function("syscall", c_long, c_long, c_long, c_char_p, c_char_p, c_
 _MAP_FAILED: Final = c_void_p(-1).value
 _MIN_MAPPED_BYTES: Final = 1 << 20
 _LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
+_FADV_WILLNEED: Final = getattr(os, "POSIX_FADV_WILLNEED", 0)
 _OPENAT2: Final = 437
 _AT_FDCWD: Final = -100
 _RESOLVE_CACHED: Final = 0x20
@@ -90,6 +105,115 @@ def is_name_cached(path: str) -> bool:
 
 def advise_read(fd: int, offset: int, length: int) -> None:
     """Request a whole range from the disk at once. Unlike readahead, this leaves no work for the next reader."""
-    if hasattr(os, "posix_fadvise") and hasattr(os, "POSIX_FADV_WILLNEED"):
+    if hasattr(os, "posix_fadvise"):
         with suppress(OSError):  # the read that follows reports errors
-            os.posix_fadvise(fd, offset, length, os.POSIX_FADV_WILLNEED)
+            os.posix_fadvise(fd, offset, length, _FADV_WILLNEED)
+
+
+# -- files ---------------------------------------------------------------------------------------------------
+
+_FALLOCATE_TYPES: Final = (c_int, c_int, c_int, c_int64, c_int64)
+_fallocate = _c_function("fallocate64", *_FALLOCATE_TYPES) or _c_function("fallocate", *_FALLOCATE_TYPES)
+_syncfs = _c_function("syncfs", c_int, c_int)
+_memfd_create = _c_function("memfd_create", c_int, c_char_p, c_int)
+_FALLOC_FL_KEEP_SIZE: Final = 1
+_F_SETSIG: Final = 10
+_MFD_CLOEXEC: Final = 1
+_OWN_DESCRIPTORS: Final = Path("/proc/self/fd")
+
+
+def preallocate(fd: int, offset: int, length: int) -> None:
+    """Reserve blocks without changing the file's size, if the system can."""
+    if _fallocate is not None:
+        _fallocate(fd, _FALLOC_FL_KEEP_SIZE, offset, length)
+
+
+def occupy_space(path: Path, size: int) -> None:
+    """Create a file that takes up `size` bytes of its disk. Raises OSError."""
+    with path.open("wb") as file:
+        if hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(file.fileno(), 0, size)
+        else:
+            file.write(bytes(size))
+
+
+def sync_file_system(fd: int) -> None:
+    """Make everything on the file system of `fd` durable. Blocks. Raises OSError."""
+    if _syncfs is None:
+        os.sync()
+        sync_file(fd)  # empties the drive's cache
+    elif _syncfs(fd) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def is_only_descriptor(fd: int) -> bool:
+    """Return whether it is known that nothing else has the file open. Linux grants a write lease only in that case."""
+    if not hasattr(fcntl, "F_SETLEASE"):
+        return False
+    try:
+        # An open during the lease signals its holder. SIGURG is ignored, whereas the default, SIGIO, ends the process.
+        fcntl.fcntl(fd, _F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    except OSError:
+        return False
+    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    return True
+
+
+@contextmanager
+def private_file(content: bytes) -> Iterator[str]:
+    """Yield the path of a temporary file that only this user can read. It is in memory if possible. Raises OSError."""
+    has_path = _memfd_create is not None and _OWN_DESCRIPTORS.is_dir()
+    fd = _memfd_create(b"private", _MFD_CLOEXEC) if has_path else -1
+    with open(fd, "wb") if fd >= 0 else tempfile.NamedTemporaryFile() as file:
+        file.write(content)
+        file.flush()
+        yield f"{_OWN_DESCRIPTORS}/{fd}" if fd >= 0 else file.name
+
+
+# -- processes and sockets -----------------------------------------------------------------------------------
+
+_prctl = _c_function("prctl", c_int, c_int, c_long, c_long, c_long, c_long)
+_PR_SET_PDEATHSIG: Final = 1
+_PARENT_POLL_S: Final = 0.2
+
+# Each is None if the system lacks it. Brokers then use asyncio's own event loop.
+epoll: Final[Any] = getattr(select, "epoll", None)
+eventfd: Final[Any] = getattr(os, "eventfd", None)
+
+
+def terminate_with_parent(parent_pid: int) -> None:
+    """Have this process receive SIGTERM when its parent exits. The caller then checks that the parent still runs."""
+    if _prctl is not None and _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0) == 0:
+        return
+
+    def watch() -> None:
+        while os.getppid() == parent_pid:
+            time.sleep(_PARENT_POLL_S)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=watch, name="parent-watch", daemon=True).start()
+
+
+def command_line(pid: int) -> bytes:
+    """Return the arguments of a process. One that has exited has none. Raises OSError if `ps` is needed and missing."""
+    if not _OWN_DESCRIPTORS.is_dir():
+        command = ["/bin/ps", "-ww", "-o", "args=", "-p", str(pid)]
+        return subprocess.run(command, capture_output=True, check=False).stdout  # noqa: S603 # a fixed program
+    try:
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return b""
+
+
+@cache
+def can_reserve_ports() -> bool:
+    """Return whether a server can listen on an address that an idle socket keeps bound. BSD sockets do not allow that."""
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            reservation.bind(("127.0.0.1", 0))
+            socket.create_server(reservation.getsockname()).close()
+        except OSError:
+            return False
+    return True

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 
 import click
 
 from strandline_cli.dev import SUPERVISOR_VARIABLE
-
-_PR_SET_PDEATHSIG = 1
 
 
 @click.command()
@@ -46,10 +43,8 @@ def _exit_with_supervisor() -> None:
     expected = os.environ.pop(SUPERVISOR_VARIABLE, None)
     if expected is None:
         return
-    import ctypes
+    from strandline_broker.seams.system import terminate_with_parent
 
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0) != 0:
-        raise click.ClickException(f"prctl: {os.strerror(ctypes.get_errno())}")
+    terminate_with_parent(int(expected))
     if os.getppid() != int(expected):
         raise click.ClickException("the supervisor that started this broker has already exited")

@@ -52,6 +52,7 @@ from strandline_cluster.user_credentials import (
     read_credentials,
 )
 from strandline_cluster.yaml_text import TextError, decode
+from strandline_tiered.file_sync import sync_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -322,7 +323,7 @@ def _write(file: Path, document: dict[str, Any]) -> None:
             out.flush()
             with contextlib.suppress(FileNotFoundError):
                 os.fchmod(out.fileno(), target.stat().st_mode & 0o777)
-            os.fsync(out.fileno())
+            sync_file(out.fileno())
         Path(temporary).replace(target)
     except OSError as error:
         if temporary:

@@ -18,6 +18,7 @@ from strandline_cli.store.layout import DataDir, LayoutError
 from strandline_cluster.bucket_spec import url_of
 from strandline_tiered.bucket_location import BucketLocation
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
+from strandline_tiered.file_sync import sync_file
 
 if TYPE_CHECKING:
     from strandline_cli.dev.processes import Stored
@@ -63,7 +64,7 @@ def record_bucket(layout: DataDir, location: BucketLocation) -> None:
         with temporary.open("w", encoding="utf-8") as file:
             file.write(f"{json.dumps(record)}\n")
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         temporary.replace(layout.bucket_file)
     except OSError as error:
         raise LayoutError(

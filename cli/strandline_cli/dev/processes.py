@@ -8,7 +8,6 @@ backoff resets after a process has run for 10 s.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import logging
 import os
 import signal
@@ -23,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from strandline_broker.seams.system import command_line
 from strandline_cli.dev import SUPERVISOR_VARIABLE
 from strandline_cli.store.layout import (
     CLUSTER_NAME,
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DEFAULT_BROKERS = 3
-# System call numbers, which are the same on all architectures.
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+_EXIT_PIPE_FD = 3
+_ORPHAN_POLL_S = 0.05
 # Broker defaults for a single machine. New topics get three replicas if there are enough brokers. A group's first
 # rebalance is not delayed, as in Kafka's sample configuration. Inter-broker traffic uses only the loopback interface, so
 # encryption would waste CPU time.
@@ -349,7 +349,8 @@ class BrokerProcess:
         self.environment = environment
         self.restarts = Restarts()
         self.pid: int | None = None
-        self.pidfd = -1
+        self.exit_fd = -1
+        """A pipe that becomes readable when the process exits, because only the process holds its other end."""
         self.started_at = 0.0
         # True once the broker is being removed. It is then not restarted.
         self.ending = False
@@ -358,12 +359,17 @@ class BrokerProcess:
         """Start the process outside this process group, so that Ctrl-C reaches only the supervisor."""
         assert self.pid is None, "one process at a time"
         self.data_dir.broker_dir(self.broker_id).mkdir(exist_ok=True)
-        log_fd = self.data_dir.open_log(self.broker_id)
-        try:
-            self.pid = _spawn(self.command, self.environment, log_fd)
-        finally:
-            os.close(log_fd)
-        self.pidfd = _system_call(_PIDFD_OPEN, self.pid, 0)
+        with contextlib.ExitStack() as inherited:
+            log_fd = self.data_dir.open_log(self.broker_id)
+            inherited.callback(os.close, log_fd)
+            exit_fd, held_fd = os.pipe()
+            inherited.callback(os.close, held_fd)
+            try:
+                self.pid = _spawn(self.command, self.environment, log_fd, held_fd)
+            except OSError:
+                os.close(exit_fd)
+                raise
+        self.exit_fd = exit_fd
         self.started_at = time.monotonic()
         try:
             _write_atomically(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
@@ -375,14 +381,14 @@ class BrokerProcess:
         """Send a signal to the process, if it still runs."""
         if self.pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                _send_signal(self.pidfd, number)
+                os.kill(self.pid, number)  # the id cannot be reused before `reap`
 
     def reap(self) -> int:
         """Reap the exited process and return its exit code, or the negated number of the signal that killed it."""
         assert self.pid is not None
         _, status = os.waitpid(self.pid, 0)
-        os.close(self.pidfd)
-        self.pid, self.pidfd = None, -1
+        os.close(self.exit_fd)
+        self.pid, self.exit_fd = None, -1
         self.data_dir.pid_file(self.broker_id).unlink(missing_ok=True)
         return os.waitstatus_to_exitcode(status)
 
@@ -410,10 +416,10 @@ class Supervisor:
         self._all_exited = loop.create_future()
         for process in self.processes:
             if process.pid is not None:
-                loop.add_reader(process.pidfd, self._handle_exit, process)
+                loop.add_reader(process.exit_fd, self._handle_exit, process)
 
     def _handle_exit(self, process: BrokerProcess) -> None:
-        self._loop.remove_reader(process.pidfd)
+        self._loop.remove_reader(process.exit_fd)
         ran_s = time.monotonic() - process.started_at
         code = process.reap()
         restart = self._on_exit(process, code, ran_s) and not self._stopping
@@ -460,7 +466,7 @@ class Supervisor:
             )
             self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
             return
-        self._loop.add_reader(process.pidfd, self._handle_exit, process)
+        self._loop.add_reader(process.exit_fd, self._handle_exit, process)
 
     def _check_all_exited(self) -> None:
         idle = all(process.pid is None for process in self.processes)
@@ -515,41 +521,27 @@ def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
             continue
         if _is_broker_of(pid, data_dir.broker_dir(broker_id)):
             note(f"broker {broker_id} (pid {pid}) outlived its supervisor; stopping it")
-            _stop_process(pid)
+            _stop_orphan(pid, data_dir.broker_dir(broker_id))
         data_dir.pid_file(broker_id).unlink(missing_ok=True)
 
 
 def _is_broker_of(pid: int, directory: Path) -> bool:
     """Return whether the process's command line contains `directory`. The pid alone may have been reused."""
-    try:
-        command = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return False
-    return f"{directory}{os.sep}".encode() in command
+    return os.fsencode(f"{directory}{os.sep}") in command_line(pid)
 
 
-def _stop_process(pid: int) -> None:
-    import select
-
-    try:
-        pidfd = _system_call(_PIDFD_OPEN, pid, 0)
-    except ProcessLookupError:
-        return
-    try:
-        _send_signal(pidfd, signal.SIGTERM)
-        if not select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)[0]:
-            _send_signal(pidfd, signal.SIGKILL)
-            select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)
-    except ProcessLookupError:
-        pass
-    finally:
-        os.close(pidfd)
+def _stop_orphan(pid: int, directory: Path) -> None:
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+        deadline = time.monotonic() + ORPHAN_STOP_TIMEOUT_S
+        while time.monotonic() < deadline:
+            time.sleep(_ORPHAN_POLL_S)
+            if not _is_broker_of(pid, directory):
+                return
 
 
-# Portable Python builds, such as conda's, lack the features of newer C libraries, so these helpers do not rely on them.
-
-
-def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> int:
+def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int, held_fd: int) -> int:
     """Start a process in a session of its own, or at least in a process group; return its id. Raises OSError."""
     spawn = partial(
         os.posix_spawn,
@@ -560,26 +552,14 @@ def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> 
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_DUP2, log_fd, 1),
             (os.POSIX_SPAWN_DUP2, log_fd, 2),
+            (os.POSIX_SPAWN_DUP2, held_fd, _EXIT_PIPE_FD),
         ],
         setsigdef=[signal.SIGINT, signal.SIGTERM, signal.SIGPIPE],
     )
     try:
         return spawn(setsid=True)
-    except NotImplementedError:
+    except NotImplementedError:  # in portable builds of Python, such as conda's
         return spawn(setpgroup=0)
-
-
-def _send_signal(pidfd: int, number: int) -> None:
-    """Send a signal through a pidfd. Raises ProcessLookupError."""
-    _system_call(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
-
-
-def _system_call(number: int, *arguments: int) -> int:
-    """Make a Linux system call and return its result. Raises OSError."""
-    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (number, *arguments)))
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
 
 
 def _write_atomically(path: Path, text: str) -> None:

@@ -131,8 +131,9 @@ class DataDir:
         """Reserve disk space for the next start, if enough is free. Raises OSError."""
         if self.reserve_file.exists() or shutil.disk_usage(self.path).free < 4 * _RESERVE_BYTES:
             return
-        with self.reserve_file.open("wb") as file:
-            os.posix_fallocate(file.fileno(), 0, _RESERVE_BYTES)
+        from strandline_broker.seams.system import occupy_space
+
+        occupy_space(self.reserve_file, _RESERVE_BYTES)
 
     def release_reserve(self) -> None:
         """Free the reserved space if the disk is full, because deleting topics requires opening the store."""
@@ -241,8 +242,11 @@ def choose_ports(
 
     `reserved` receives, by broker id, the sockets that keep the ports bound; the caller closes them. Without them, Linux
     may assign a port to another process before the broker listens on it, or while the broker restarts. The broker can
-    listen on a reserved port because both sockets have SO_REUSEADDR and the reserving socket never listens.
+    listen on a reserved port because both sockets have SO_REUSEADDR and the reserving socket never listens. On a system
+    that does not allow this, no port is reserved.
     """
+    from strandline_broker.seams.system import can_reserve_ports
+
     kafka_host, kafka_port = kafka or (host, port)
     ports = []
     with contextlib.ExitStack() as stack:
@@ -251,7 +255,7 @@ def choose_ports(
         for i, own in sockets.items():
             kafka_bound = _bind(own, kafka_host, kafka_port + i if kafka_port else 0)
             ports.append((kafka_bound, _bind(own, host, port + HTTP_PORT_OFFSET + i if port else 0)))
-        if reserved is not None:
+        if reserved is not None and can_reserve_ports():
             for i, own in sockets.items():
                 if i in reserved:
                     reserved[i].close()

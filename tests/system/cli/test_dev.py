@@ -192,8 +192,6 @@ def test_a_python_that_is_built_for_old_c_libraries_will_do(
         return spawn(*arguments, **options)
 
     monkeypatch.setattr(os, "posix_spawn", without_sessions)
-    monkeypatch.delattr(os, "pidfd_open", raising=False)
-    monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
     process = BrokerProcess(
         0, [sys.executable, "-c", "import signal; signal.pause()"], DataDir(tmp_path), {}, ""
     )

@@ -77,18 +77,18 @@ class TestDirectoryStore(StoreContract):
 
 def test_a_directory_syncs_each_new_name_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced = []
-    fsync = os.fsync
+    monkeypatch.setattr(
+        "strandline_tiered.directory_store.sync_file", lambda fd: synced.append(os.fstat(fd).st_ino)
+    )
 
-    def note(descriptor: int) -> None:
-        synced.append(Path(f"/proc/self/fd/{descriptor}").readlink())
-        fsync(descriptor)
-
-    monkeypatch.setattr(os, "fsync", note)
+    def synced_folders() -> list[str]:
+        folders = {path.stat().st_ino: path for path in (tmp_path, *tmp_path.rglob("*")) if path.is_dir()}
+        return [folders[inode].relative_to(tmp_path).as_posix() for inode in synced if inode in folders]
 
     async def folders_synced_by(key: str) -> list[str]:
         synced.clear()
         await store.put(key, (b"x",))
-        return [path.relative_to(tmp_path).as_posix() for path in synced if path.is_dir()]
+        return synced_folders()
 
     async def scenario() -> None:
         assert await folders_synced_by("topic/0/a") == ["topic/0", "topic", "."]

@@ -10,8 +10,13 @@ from contextlib import closing
 
 import pytest
 
+from strandline_broker.seams import system
 from strandline_broker.seams.event_loop import BrokerLoop
 from strandline_broker.seams.loop_time import TimedSelector
+
+pytestmark = pytest.mark.skipif(
+    not (system.epoll and system.eventfd), reason="the broker's own loop needs epoll and eventfd"
+)
 
 
 @pytest.fixture(params=[BrokerLoop, asyncio.SelectorEventLoop])

@@ -1,0 +1,52 @@
+"""The calls that not every system has, and their fallbacks."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from contextlib import closing, nullcontext
+from pathlib import Path
+
+import pytest
+
+from strandline_broker.seams import system
+from strandline_broker.seams.local_disk import LocalDisk
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full"])]
+)
+def test_a_sync_empties_the_drives_cache_and_hides_no_error(tmp_path, monkeypatch, code, expected):
+    calls = []
+
+    def full_sync(fd, command):
+        assert command == 51
+        calls.append("full")
+        if code:
+            raise OSError(code, "failed")
+
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", full_sync)
+    monkeypatch.delattr(os, "fdatasync", raising=False)
+    monkeypatch.setattr(os, "fsync", lambda _: calls.append("plain"))
+    outcome = pytest.raises(OSError, match="failed") if code == errno.EIO else nullcontext()
+    with closing(LocalDisk(tmp_path).open("file", create=True)) as file, outcome:
+        file.datasync()
+    assert calls == expected
+
+
+def test_a_private_file_on_the_disk_is_unreadable_for_others_and_removed(monkeypatch):
+    monkeypatch.setattr(system, "_memfd_create", None)
+    with system.private_file(b"key") as name:
+        assert (Path(name).read_bytes(), Path(name).stat().st_mode & 0o077) == (b"key", 0)
+    assert not Path(name).exists()
+
+
+def test_written_pages_are_cached_and_an_unread_hole_is_not(tmp_path):
+    with closing(LocalDisk(tmp_path).open("file", create=True)) as file:
+        file.append([b"x" * 10_000])
+        file.pwrite(b"x", 8 << 20)
+        assert file.is_cached(5, 9995)
+        assert not file.is_cached(5, 8 << 20)
+        assert file.is_cached(8 << 20, 1)
