@@ -69,6 +69,9 @@ yes_option = click.option(
 )
 
 
+dry_run_option = click.option("--dry-run", is_flag=True, help="Show the result without changing anything.")
+
+
 def confirm(question: str, *, yes: bool, preview: Callable[[], None] = lambda: None) -> None:
     """On a terminal, show the preview and prompt for confirmation, unless `yes` is set. Raises Abort."""
     if not yes and sys.stdin.isatty():

@@ -16,8 +16,8 @@ _ERASE_REST: Final = "\x1b[K"
 class ProgressLine:
     """Call `show` whenever `is_due`, and `clear` before other output and at the end."""
 
-    def __init__(self) -> None:
-        self.is_enabled = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+    def __init__(self, *, is_wanted: bool = True) -> None:
+        self.is_enabled = is_wanted and sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
         self._due_at = time.monotonic() + _DELAY_S
         self._is_visible = False
 

@@ -13,6 +13,13 @@ from collections.abc import Iterable, Sequence
 # Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_TIME_UNITS = (
+    ("day", 86_400_000),
+    ("hour", 3_600_000),
+    ("minute", 60_000),
+    ("second", 1_000),
+    ("millisecond", 1),
+)
 _SHORT = {"\n": r"\n", "\r": r"\r"}
 
 
@@ -29,6 +36,12 @@ def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def plural(count: int, noun: str) -> str:
     """Return `1 topic` or `2 topics`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def duration(time_ms: int) -> str:
+    """Return a time in the largest unit that divides it, such as `7 days` or `90 minutes`."""
+    unit, unit_ms = next(entry for entry in _TIME_UNITS if time_ms % entry[1] == 0)
+    return plural(time_ms // unit_ms, unit)
 
 
 def warn(text: str) -> None:

@@ -8,6 +8,9 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import pty
+import select
+import subprocess
 import sys
 from pathlib import Path
 
@@ -16,6 +19,7 @@ from click.testing import CliRunner, Result
 from strandline_cli.main import main
 
 PROGRAM = Path(sys.executable).with_name("strandline")
+_TERMINAL_TIMEOUT_S = 120
 
 
 def invoke(*words: object, stdin: str | bytes = b"", folder: Path | None = None, **variables: str) -> Result:
@@ -38,3 +42,27 @@ def strandline(*words: object, stdin: str | bytes = b"", folder: Path | None = N
     result = invoke(*words, stdin=stdin, folder=folder, **variables)
     assert result.exit_code == 0, result.output
     return result.stdout
+
+
+def run_on_terminal(
+    *words: object, typed: bytes = b"", folder: Path | None = None, environment: dict[str, str] | None = None
+) -> tuple[int, str]:
+    """Run a command on a pseudo-terminal without progress lines, and return its exit code and what it shows."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")}
+    screen, terminal = pty.openpty()
+    os.write(screen, typed)
+    process = subprocess.Popen(
+        [PROGRAM, *map(str, words)],
+        stdin=terminal,
+        stdout=terminal,
+        stderr=terminal,
+        cwd=folder,
+        env={**(environment or inherited), "TERM": "dumb"},
+    )
+    os.close(terminal)
+    shown = b""
+    with contextlib.suppress(OSError):  # Linux reports the end of a terminal as an error.
+        while select.select([screen], [], [], _TERMINAL_TIMEOUT_S)[0] and (data := os.read(screen, 4096)):
+            shown += data
+    os.close(screen)
+    return process.wait(_TERMINAL_TIMEOUT_S), shown.decode().replace("\r\n", "\n")

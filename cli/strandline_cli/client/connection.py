@@ -24,10 +24,13 @@ from strandline_cli.client import advertised, denials
 from strandline_cli.client import settings as client_settings
 from strandline_cli.errors import CommandError
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.text import warn
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, Producer
     from confluent_kafka.admin import AdminClient
+
+    from strandline_cli.store.deleted_topics import DeletedTopic
 
 Command = Callable[..., Any]
 T = TypeVar("T")
@@ -139,8 +142,13 @@ def cluster_options(command: Command) -> Command:
         ctx = click.get_current_context()
         target = target_of(ctx)
         denials.remember_user(ctx, target.settings)
+        _warn_about_default_cluster(ctx, target)
         try:
             return command(*args, target=target, **options)
+        except UnknownTopicError as error:
+            if deleted := target.deleted_topics().get(error.topic):
+                raise click.ClickException(f"there is no topic {error.topic} now: {deleted.advice}") from None
+            raise
         except NoResponseError as error:
             step = target.unreachable() or "; its brokers are slow or stopped: try again"
             raise click.ClickException(f"{error.message}{step}") from None
@@ -148,6 +156,15 @@ def cluster_options(command: Command) -> Command:
     for option in reversed(_CLUSTER_OPTIONS):
         run = option(run)
     return run
+
+
+def _warn_about_default_cluster(ctx: click.Context, target: Target) -> None:
+    """Warn if a properties file selects neither a cluster nor a listener. A failed export leaves such an empty file."""
+    is_default = (
+        not target.server and ctx.get_parameter_source("data_dir") is click.core.ParameterSource.DEFAULT
+    )
+    if (path := ctx.params["properties"]) and is_default and "security.protocol" not in target.settings:
+        warn(f"{path} has no {_SERVERS}, so the local cluster in {target.data_dir} is used")
 
 
 # The parameter names of `_CLUSTER_OPTIONS`.
@@ -196,6 +213,10 @@ class NoResponseError(click.ClickException):
 
 class UnknownTopicError(click.ClickException):
     """The broker that responded has no topic of this name."""
+
+    def __init__(self, message: str, topic: str) -> None:
+        super().__init__(message)
+        self.topic = topic
 
 
 class _NullLogger:
@@ -277,6 +298,21 @@ class Target:
                 "name another with --server HOST:PORT"
             )
         return self.data_dir
+
+    def deleted_topics(self) -> Mapping[str, DeletedTopic]:
+        """Return the topics that can be undeleted. They are known only for the cluster of `data_dir`."""
+        if self.server:
+            return {}
+        from strandline_cli.store.deleted_topics import find_deleted
+
+        return find_deleted(self.existing_data_dir)
+
+    def warn_about_deleted(self, new_topics: Iterable[str]) -> None:
+        """Warn about each new topic that takes the name of a deleted one."""
+        deleted = self.deleted_topics()
+        for name in new_topics:
+            if name in deleted:
+                warn(deleted[name].replacement_warning)
 
     def unreachable(self) -> str:
         """Return advice if a connection to an advertised address failed, or else an empty string."""
@@ -413,7 +449,10 @@ class Target:
             error
         ]
         reason = _reason(causes[-1].str())
-        if causes[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
+        if re.search(r"supported mechanisms:\s*(\(n/a\))?$", reason):
+            reason = "this listener does not use SASL"
+            step = "use the port of a SASL listener, or set security.protocol to PLAINTEXT or SSL"
+        elif causes[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
             step = "check security.protocol, sasl.* and ssl.* in the file of --properties"
         elif unreachable := self.unreachable():
             return f"{self.addresses} responds{unreachable}"
@@ -575,7 +614,8 @@ def no_topic(
     known = client.list_topics(timeout=TIMEOUT_S).topics.keys() - {name}
     creation = f", or create it: strandline topics create {name}" if advise_creation else ""
     return UnknownTopicError(
-        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}"
+        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}",
+        name,
     )
 
 

@@ -6,6 +6,7 @@ Kafka's protocol has no request for the number of records, so these functions ne
 
 from __future__ import annotations
 
+import hashlib
 import time
 from bisect import bisect_left
 from collections import defaultdict, deque
@@ -155,6 +156,23 @@ def find_older(
     with target.consumer(_SETTINGS) as consumer:
         list(_scan(consumer, ranges, visit, RECORD_TIMEOUT_S))
     return found
+
+
+def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Partition, list[bytes | None]]:
+    """Return a digest of each of the first keys in each range, or None for no key. Raises ClickException."""
+    limit, bytes_left = max(_LAG_RECORDS // len(ranges), 1), _LAG_BYTES
+    digests: dict[Partition, list[bytes | None]] = defaultdict(list)
+
+    def visit(partition: Partition, _offset: int, message: Message) -> bool:
+        nonlocal bytes_left
+        key = message.key()
+        bytes_left -= len(message) + len(key or b"")
+        digests[partition].append(None if key is None else hashlib.sha256(key).digest())
+        return len(digests[partition]) < limit and bytes_left > 0
+
+    with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
+        list(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
+    return digests
 
 
 def lags(

@@ -9,14 +9,18 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
+from strandline_cli.client.connection import Target
+from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes
 from strandline_cli.commands.words import files
-from strandline_cli.output import safe, warn
-from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
+from strandline_cli.output import safe, warn, yes_option
+from strandline_cli.store.apply_plan import Applied, ApplyPlanner, ObjectChange, manifest_warning
 from strandline_cli.store.applying import (
+    Planned,
     label_namespaces,
     label_of,
     plan_checked,
@@ -25,7 +29,8 @@ from strandline_cli.store.applying import (
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cli.store.summary import read_leases
-from strandline_cluster.model import LEASE, TOPIC, USER, User
+from strandline_cli.topic_losses import TopicChange
+from strandline_cluster.model import LEASE, USER, User
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.validation.manifests import (
     MAX_FILE_BYTES,
@@ -37,6 +42,15 @@ from strandline_cluster.validation.manifests import (
 )
 
 _STDIN = "-"
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What a set of manifests would change."""
+
+    accepted: list[Planned]
+    rejections: list[str]
+    topic_changes: list[TopicChange]
 
 
 def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -77,10 +91,27 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
     metavar="",
     help="Show the result without changing anything.",
 )
-def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str, force: bool) -> None:
-    """Create or update objects from manifests. Nothing is applied if any manifest is invalid."""
+@yes_option
+def apply(
+    names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str, force: bool, yes: bool
+) -> None:
+    """Create or update objects from manifests. Nothing is applied if any manifest is invalid.
+
+    A change that deletes records reports how many, and prompts on a terminal.
+    """
     content = _load_all(names, others)
-    asyncio.run(_apply_all(data_dir, content, dry_run=dry_run != "none", force=force))
+    plan = asyncio.run(_plan(data_dir, content, force=force))
+    if plan.rejections:
+        raise click.ClickException("\n".join((*plan.rejections, "nothing was applied")))
+    for document, change in plan.accepted:
+        _print_warnings(document, change)
+    losses = preview_changes(Target(None, data_dir, {}), plan.topic_changes)
+    if dry_run != "none":
+        for document, change in plan.accepted:
+            click.echo(f"{label_of(document)} {change.outcome} (dry run)")
+        return
+    confirm_losses(losses, "Apply these manifests?", yes=yes)
+    asyncio.run(_write(data_dir, content, plan.accepted, force=force))
 
 
 @click.command()
@@ -91,7 +122,7 @@ def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: boo
     The exit code is 0 if there are no changes, 1 if there are changes, and 2 on an error.
     """
     try:
-        changed = asyncio.run(_show_changes(data_dir, _load_all(names, others), force=force))
+        changed = _show_changes(data_dir, asyncio.run(_plan(data_dir, _load_all(names, others), force=force)))
     except click.ClickException as error:
         error.exit_code = 2  # type: ignore[misc]
         raise
@@ -127,34 +158,35 @@ def _load(name: str) -> FolderContent:
         raise click.ClickException(str(error)) from error
 
 
-async def _show_changes(data_dir: Path, content: FolderContent, *, force: bool) -> bool:
-    """Print the changes, and return whether there are any."""
-    documents = content.documents
+async def _plan(data_dir: Path, content: FolderContent, *, force: bool) -> _Plan:
     async with open_store(data_dir) as store:
-        planner = await ApplyPlanner.read(store, documents, force=force, namespaces=content.namespaces)
-        planned, rejections = await plan_checked(planner, documents)
-    changes = [(document, change) for document, change in planned if change.outcome is not Applied.UNCHANGED]
+        planner = await ApplyPlanner.read(
+            store, content.documents, force=force, namespaces=content.namespaces
+        )
+        accepted, rejections = await plan_checked(planner, content.documents)
+    return _Plan(accepted, rejections, planner.topic_changes([change for _, change in accepted]))
+
+
+def _show_changes(data_dir: Path, plan: _Plan) -> bool:
+    """Print the changes, and return whether there are any."""
+    changes = [
+        (document, change) for document, change in plan.accepted if change.outcome is not Applied.UNCHANGED
+    ]
     for document, change in changes:
         click.echo("\n".join(change.lines()))
         _print_warnings(document, change)
-    if rejections:
-        raise click.ClickException("\n".join(rejections))
+    if plan.rejections:
+        raise click.ClickException("\n".join(plan.rejections))
+    preview_changes(Target(None, data_dir, {}), plan.topic_changes)
     return bool(changes)
 
 
-async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, force: bool) -> None:
-    documents = content.documents
+async def _write(data_dir: Path, content: FolderContent, planned: Sequence[Planned], *, force: bool) -> None:
+    rejections = []
     async with open_store(data_dir) as store:
-        planner = await ApplyPlanner.read(store, documents, force=force, namespaces=content.namespaces)
-        planned, rejections = await plan_checked(planner, documents)
-        if rejections:
-            raise click.ClickException("\n".join((*rejections, "nothing was applied")))
-        for document, change in planned:
-            _print_warnings(document, change)
-        if dry_run:
-            for document, change in planned:
-                click.echo(f"{label_of(document)} {change.outcome} (dry run)")
-            return
+        planner = await ApplyPlanner.read(
+            store, content.documents, force=force, namespaces=content.namespaces
+        )
         await label_namespaces(store, content)
         async for document, written in write_each(planner, planned):
             if isinstance(written, Exception):
@@ -164,12 +196,6 @@ async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, f
             if written.new["kind"] == USER and await _lacks_listener(store, User.from_object(written.new)):
                 warn(
                     f"{label_of(document)} cannot authenticate without a SASL listener; {FolderPasswords.advice}"
-                )
-            if written.outcome is Applied.CONFIGURED and (source := _watched_file(written, document)):
-                click.echo(
-                    f"warning: {source} in the --manifests directory declares {document.key.path} too, and takes effect "
-                    "at the next start: change it there",
-                    err=True,
                 )
     if rejections:
         raise click.ClickException("\n".join(rejections))
@@ -185,11 +211,8 @@ async def _lacks_listener(store: SqliteStore, user: User) -> bool:
 def _print_warnings(document: Document, change: ObjectChange) -> None:
     for warning in change.warnings:
         click.echo(safe(f"warning: {label_of(document)}: {warning}"), err=True)
-
-
-def _watched_file(change: ObjectChange, document: Document) -> str:
-    """Return the file of `strandline dev --manifests` that also declares a Topic, unless it is this one."""
-    if document.key.kind != TOPIC:
-        return ""
-    source: str = (change.new["metadata"].get("annotations") or {}).get(ANNOTATION_SOURCE, "")
-    return "" if source and document.file.endswith(source) else source
+    annotations = change.new["metadata"].get("annotations") or {}
+    if change.outcome is Applied.CONFIGURED and (
+        reminder := manifest_warning(document.key.path, annotations)
+    ):
+        warn(reminder)

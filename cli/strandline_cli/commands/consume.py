@@ -41,6 +41,7 @@ from strandline_cli.client.positions import (
 )
 from strandline_cli.commands.words import has_option
 from strandline_cli.output import printable, warn
+from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.options import key_type_option, registry_options
 from strandline_cli.schemas.records import Decoder, Part, json_line
@@ -328,10 +329,22 @@ class _Reader:
 
     def run(self, count: int | None) -> int:
         """Print at most `count` records and return their number. Raises ClickException or BrokenPipeError."""
-        printed = 0
+        progress = ProgressLine(is_wanted=not self._follow)
+        try:
+            return self._print_records(count, progress)
+        finally:
+            progress.clear()
+
+    def _print_records(self, count: int | None, progress: ProgressLine) -> int:
+        printed = scanned = 0
         output = sys.stdout.buffer
+        # The reader of a pipe may print to the same terminal. Then progress appears only while no record matches.
+        shares_terminal = progress.is_enabled and (output.isatty() or not output.seekable())
         idle_since: float | None = None
         while (self._unfinished or self._follow) and (count is None or printed < count):
+            if progress.is_due():
+                output.flush()
+                progress.show(f"{scanned:,} records read, {printed:,} printed")
             message = self._consumer.poll(0)
             if message is None:
                 output.flush()
@@ -349,7 +362,10 @@ class _Reader:
             idle_since = None
             end = self._ends.get(topic_partition)
             if end is None or int(message.offset() or 0) < end:
+                scanned += 1
                 if self._is_wanted(message):
+                    if shares_terminal:
+                        progress.clear()
                     output.write(self._format(message) + b"\n")
                     printed += 1
                 if self._commit:

@@ -16,7 +16,17 @@ from typing import Any
 import click
 
 from strandline_cli.commands.words import Kinds
-from strandline_cli.output import WIDE, format_table, listed, output_option, print_object, printable
+from strandline_cli.output import (
+    WIDE,
+    dry_run_option,
+    format_table,
+    listed,
+    output_option,
+    print_object,
+    printable,
+    warn,
+    yes_option,
+)
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.namespaces import namespace_option, store_in
 from strandline_cluster.model import (
@@ -192,23 +202,46 @@ def _describe(kind: str) -> click.Command:
 def _delete(kind: str) -> click.Command:
     @click.command("delete", help=f"Delete {kind} objects.")
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
+    @dry_run_option
+    @yes_option
     @_data_dir
     @namespace_option
-    def command(names: Sequence[str], data_dir: Path, namespace: str) -> None:
-        async def remove() -> None:
-            async with open_store(data_dir) as store:
-                place = store_in(store, namespace)
-                for obj in await _find(place, kind, names, namespace):
-                    name = obj["metadata"]["name"]
-                    if kind in _DELETION_WARNINGS:
-                        click.echo(f"warning: {kind.lower()}/{name}: {_DELETION_WARNINGS[kind]}", err=True)
-                    with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
-                        await place.delete_if(kind, name, uid=obj["metadata"]["uid"])
-                    click.echo(f"{kind.lower()}/{name} deleted")
+    def command(names: Sequence[str], dry_run: bool, yes: bool, data_dir: Path, namespace: str) -> None:
+        from strandline_cli.store.apply_plan import manifest_warning
 
-        asyncio.run(remove())
+        async def read() -> list[Object]:
+            async with open_store(data_dir) as store:
+                return await _find(store_in(store, namespace), kind, names, namespace)
+
+        async def remove(name: str, uid: str) -> None:
+            async with open_store(data_dir) as store:
+                with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
+                    await store_in(store, namespace).delete_if(kind, name, uid=uid)
+
+        objects = asyncio.run(read())
+        for metadata in (obj["metadata"] for obj in objects):
+            if kind in _DELETION_WARNINGS:
+                warn(f"{kind.lower()}/{metadata['name']}: {_DELETION_WARNINGS[kind]}")
+            if warning := manifest_warning(metadata["name"], metadata.get("annotations") or {}):
+                warn(warning)
+        if kind == TOPIC:
+            _confirm_topic_deletion(data_dir, objects, yes=yes or dry_run)
+        for metadata in (obj["metadata"] for obj in objects):
+            if not dry_run:
+                asyncio.run(remove(metadata["name"], metadata["uid"]))
+            click.echo(f"{kind.lower()}/{metadata['name']} deleted{' (dry run)' if dry_run else ''}")
 
     return command
+
+
+def _confirm_topic_deletion(data_dir: Path, objects: Sequence[Object], *, yes: bool) -> None:
+    """Report the records that are deleted with these Topics, and prompt on a terminal. Raises Abort."""
+    from strandline_cli.client.connection import Target
+    from strandline_cli.commands.loss_warnings import confirm_losses, preview_deletion
+    from strandline_cli.store.summary import topic_name
+
+    names = [topic_name(obj) for obj in objects if obj["spec"].get("deletionPolicy") == "Delete"]
+    confirm_losses(preview_deletion(Target(None, data_dir, {}), names), "Delete these records?", yes=yes)
 
 
 async def _find(store: SqliteStore, kind: str, names: Sequence[str], namespace: str) -> list[Object]:

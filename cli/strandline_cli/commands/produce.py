@@ -17,12 +17,14 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from strandline_cli.client import exact_json
+from strandline_cli.client.admin.expiry import TopicExpiry
 from strandline_cli.client.connection import (
     TIMEOUT_S,
     Option,
@@ -37,9 +39,11 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.denials import advice, needs
 from strandline_cli.commands.words import files, is_spelled
-from strandline_cli.output import printable, warn
+from strandline_cli.output import plural, printable, warn
+from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.encoding import Encoder, encoder_options
 from strandline_cli.schemas.model import SchemaError
+from strandline_cli.text import duration
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
@@ -63,6 +67,9 @@ _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
 _TOPIC_POLLS = 10
 _BROKER_POLL_S = 0.5
+_INVALID_TIMESTAMP = (
+    'has a "timestamp" that is neither milliseconds since 1970 nor a time such as 2026-12-24T18:00:00Z'
+)
 _BINARY_LOSS = (
     "--encoding binary sends one record per line, and drops line ends (0x0a, 0x0d 0x0a) and blank lines; to send every "
     "byte as one record, use --whole-file"
@@ -169,26 +176,28 @@ def produce(
     for name in names:
         if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
             raise click.ClickException(f"{name}: there is no such file")
+    writer = _Writer(target, topic, partition)
+    writer.run(
+        names or [_STDIN],
+        read_whole if whole_file else functools.partial(read_lines, encoding=encoding),
+        read,
+    )
+
+
+def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -> Producer:
+    """Return a producer. If `description` is None, its first request may create the topic. Raises ClickException."""
     settings = {
         "enable.idempotence": _allows_idempotence(target.settings),
         "delivery.timeout.ms": 30_000,
         "message.max.bytes": _MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
-    admin = target.admin()
-    # A producer's first request may create the topic, so look it up first.
-    before = _describe(admin, topic)
     producer = target.producer(topic, settings)
     _check_topic(producer, topic)
-    if before is None:
+    if description is None:
         _note_creation(admin, topic)
-    _check_permission(topic, before or _describe(admin, topic))
-    writer = _Writer(producer, topic, partition, has_partitioner="partitioner" in target.settings)
-    writer.run(
-        names or [_STDIN],
-        read_whole if whole_file else functools.partial(read_lines, encoding=encoding),
-        read,
-    )
+    _check_permission(topic, description or _describe(admin, topic))
+    return producer
 
 
 def _is_rpk() -> bool:
@@ -280,27 +289,40 @@ def _request_topic(producer: Producer, topic: str) -> KafkaError | None:
 class _Writer:
     """Sends records in order and tracks their delivery."""
 
-    def __init__(
-        self, producer: Producer, topic: str, partition: int | None, *, has_partitioner: bool
-    ) -> None:
+    def __init__(self, target: Target, topic: str, partition: int | None) -> None:
         from confluent_kafka import KafkaException
 
         self._kafka_exception = KafkaException
-        self._producer = producer
+        self._target, self._admin = target, target.admin()
+        self._connected: Producer | None = None
+        self._expiry = TopicExpiry(self._admin, topic)
+        self._expired = 0
+        self._progress = ProgressLine()
         self._topic = topic
         self._partition = -1 if partition is None else partition
-        self._warn_about_keys = partition is None and not has_partitioner
+        self._warn_about_keys = partition is None and "partitioner" not in target.settings
         self._warn_about_partition_field = partition is None
         self._written = 0
         self._failure = ""
         self._error: KafkaError | None = None
 
+    def _producer(self) -> Producer:
+        """Return the producer. A new topic is created only now, so that rejected input leaves no empty topic."""
+        if self._connected is None:
+            self._connected = _connect(self._target, self._admin, self._topic, None)
+        return self._connected
+
     def run(self, names: Sequence[str], split: Splitter, read: Callable[[bytes], Record]) -> None:
         """Send the lines of all files. Raises ClickException at the first record that cannot be parsed or written."""
+        if description := _describe(self._admin, self._topic):
+            self._connected = _connect(self._target, self._admin, self._topic, description)
+        else:
+            self._target.warn_about_deleted([self._topic])
         stopped = False
         try:
             for name in names:
                 self._send_file(name, split, read)
+            self._producer()  # Empty input also creates the topic.
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
             stopped = list(names) != [_STDIN]
@@ -310,8 +332,11 @@ class _Writer:
             self._failure = (
                 self._failure or f"{error.filename or 'the input'} cannot be read: {error.strerror}"
             )
-        while self._producer.flush(0.5):
-            pass
+        while self._connected is not None and self._connected.flush(0.5):
+            self._show_progress()
+        self._progress.clear()
+        if self._expired > 1:
+            warn(f"{self._expired:,} records of the input have already expired")
         count = f"{self._written} record{'' if self._written == 1 else 's'} written to {self._topic}"
         if self._error:
             raise failed(f"{self._failure} ({count})", self._error)
@@ -328,6 +353,7 @@ class _Writer:
         if name == _STDIN and sys.stdin.isatty():
             wanted = "the record" if split is read_whole else "one record per line"
             click.echo(f"enter {wanted}; press Ctrl-D to finish", err=True)
+            self._progress = ProgressLine(is_wanted=False)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
             number = 0
             try:
@@ -340,10 +366,14 @@ class _Writer:
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
     def _send(self, record: Record, location: str) -> None:
+        producer = self._producer()
         self._warn_about_placement(record)
+        if record.timestamp and self._expiry.has_expired(record.timestamp):
+            self._note_expired(location)
         while True:
+            self._show_progress()
             try:
-                self._producer.produce(
+                producer.produce(
                     self._topic,
                     value=record.value,
                     key=record.key,
@@ -353,13 +383,26 @@ class _Writer:
                     on_delivery=functools.partial(self._delivered, location),
                 )
             except BufferError:
-                self._producer.poll(0.5)
+                producer.poll(0.5)
             except self._kafka_exception as error:
                 self._fail(location, error.args[0])
                 return
             else:
-                self._producer.poll(0)
+                producer.poll(0)
                 return
+
+    def _show_progress(self) -> None:
+        if self._progress.is_due():
+            self._progress.show(f"{plural(self._written, 'record')} written")
+
+    def _note_expired(self, location: str) -> None:
+        self._expired += 1
+        if self._expired == 1:
+            warn(
+                f"{location} is older than the topic's retention of {duration(self._expiry.retention_ms)}, so it may be "
+                f'deleted at once; to keep such records, remove their "timestamp", or first run: strandline topics alter '
+                f"{self._topic} --config retention.ms=-1"
+            )
 
     def _warn_about_placement(self, record: Record) -> None:
         """Warn once for each reason why a record may reach another partition than the user expects."""
@@ -380,12 +423,13 @@ class _Writer:
         with suppress(self._kafka_exception):  # The record's delivery reports the failure.
             while time.monotonic() < deadline:
                 if (
-                    found := self._producer.list_topics(self._topic, timeout=TIMEOUT_S)
+                    found := self._producer()
+                    .list_topics(self._topic, timeout=TIMEOUT_S)
                     .topics[self._topic]
                     .partitions
                 ):
                     return len(found) == 1
-                self._producer.poll(0.1)
+                self._producer().poll(0.1)
         return False
 
     def _delivered(self, location: str, error: KafkaError | None, _: object) -> None:
@@ -537,25 +581,65 @@ def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> 
             )
     if "value" not in found and "valueBase64" not in found:
         raise InputError('has no "value"; to send whole objects, omit --json')
-    headers = found.get("headers") or []
+    headers, timestamp = (
+        _json_headers(found.get("headers") or []),
+        _json_timestamp_ms(found.get("timestamp") or 0),
+    )
+    return Record(
+        _encoded(found, "value", encoder),
+        _encoded(found, "key", encoder),
+        [*common, *headers],
+        timestamp,
+        found.get("partition") is not None,
+    )
+
+
+def _json_headers(headers: object) -> Headers:
+    """Parse a list of headers, or an object with a value for each name. Raises InputError."""
+    if isinstance(headers, dict):
+        if headers.keys() in ({"key", "value"}, {"key", "valueBase64"}):
+            raise InputError(
+                'has "headers" that could be one header or two; write [{"key": "...", "value": ...}]'
+            )
+        headers = [{"key": name, "value": value} for name, value in headers.items()]
     if not isinstance(headers, list) or not all(map(_is_header, headers)):
-        raise InputError('has "headers" that are not a list of {"key": "...", "value": ...}')
-    timestamp = found.get("timestamp") or 0
+        raise InputError(
+            'has "headers" that are neither an object nor a list of {"key": "...", "value": ...}'
+        )
+    return [(header["key"], _json_bytes(header, "value")) for header in headers]
+
+
+def _json_timestamp_ms(timestamp: object) -> int:
+    """Parse milliseconds since 1970, or a time in ISO 8601. Raises InputError."""
+    if isinstance(timestamp, str) and re.match(r"\s*[0-9]{4}-", timestamp):
+        return _iso_timestamp_ms(timestamp.strip())
     digits = timestamp.text if isinstance(timestamp, exact_json.Number) else timestamp
     if isinstance(digits, str) and re.fullmatch(r"[0-9]{1,19}", digits):
         timestamp = int(digits)
     if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
-        raise InputError('has a "timestamp" that is not a number of milliseconds since 1970')
+        raise InputError(_INVALID_TIMESTAMP)
     if timestamp in _LIKE_SECONDS:
         # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
         raise InputError('has a "timestamp" in seconds; write milliseconds')
-    return Record(
-        _encoded(found, "value", encoder),
-        _encoded(found, "key", encoder),
-        [*common, *((header["key"], _json_bytes(header, "value")) for header in headers)],
-        timestamp,
-        found.get("partition") is not None,
-    )
+    return timestamp
+
+
+def _iso_timestamp_ms(text: str) -> int:
+    try:
+        moment = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.upper()))
+    except ValueError:
+        raise InputError(_INVALID_TIMESTAMP) from None
+    if moment.tzinfo is None:
+        # A file may come from any time zone, and a stored timestamp cannot be corrected.
+        raise InputError(
+            'has a "timestamp" without a time zone; write 2026-12-24T18:00:00Z for UTC, or end it with +01:00'
+        )
+    timestamp_ms = (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+    if timestamp_ms <= 0:  # librdkafka replaces 0 with the current time.
+        raise InputError(
+            'has a "timestamp" that is not after 1970-01-01T00:00:00Z; remove it to use the current time'
+        )
+    return timestamp_ms
 
 
 def _encoded(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:

@@ -15,6 +15,7 @@ from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import known_offsets
 from strandline_cli.output import plural, print_table, printable, warn
+from strandline_cli.text import duration
 from strandline_cluster.validation.quantity import size
 
 if TYPE_CHECKING:
@@ -25,13 +26,6 @@ MAX_TOPICS: Final = 20
 """A description of more topics omits their contents, which cost several requests per topic."""
 COLUMNS: Final = ("FIRST", "END", "RECORDS", "IN-BUCKET", "ON-VOLUME")
 _MAX_GROUPS: Final = 1_000
-_TIME_UNITS: Final = (
-    ("day", 86_400_000),
-    ("hour", 3_600_000),
-    ("minute", 60_000),
-    ("second", 1_000),
-    ("millisecond", 1),
-)
 _RETENTION_SETTINGS: Final = (
     "cleanup.policy",
     "retention.ms",
@@ -77,14 +71,14 @@ def _add_partitions(
         counts = topics.count_records(target, admin, name, partitions)
         rows = {row["partition"]: row for row in described[name]["partitions"]}
         for partition in partitions:
-            volume_start, bucket_end = tiers.get((name, partition.partition), (None, None))
+            tier = tiers.get((name, partition.partition), topics.TierOffsets())
             rows.get(partition.partition, {}).update(
                 first=partition.start,
                 end=partition.end,
                 stable=stable.get((name, partition.partition)),
                 records=counts.get(partition.partition),
-                volumeStart=volume_start,
-                bucketEnd=bucket_end,
+                volumeStart=tier.volume_start,
+                bucketEnd=tier.bucket_end,
             )
         if settings := topics.describe_settings(admin, name):
             described[name]["retention"] = {
@@ -153,8 +147,7 @@ def _limits(settings: Mapping[str, str], prefix: str) -> str:
     age_ms, size_bytes = (int(settings.get(f"{prefix}.{unit}", -1)) for unit in ("ms", "bytes"))
     limits = []
     if age_ms >= 0:
-        unit, unit_ms = next(entry for entry in _TIME_UNITS if age_ms % entry[1] == 0)
-        limits.append(plural(age_ms // unit_ms, unit))
+        limits.append(duration(age_ms))
     if size_bytes >= 0:
         limits.append(f"up to {size(size_bytes)} per partition")
     return " or ".join(limits)

@@ -92,6 +92,7 @@ def copy(
     request = CopyRequest(source, name, until_ms, _parse_groups(groups), allow_incomplete)
     source_endpoint = _connect_to_source(source_server, source_properties) if is_remote else None
     target.metadata()  # explains a failed connection at once
+    target.warn_about_deleted([name])
     endpoint = Endpoint(target.addresses, target.settings)
 
     async def run() -> None:

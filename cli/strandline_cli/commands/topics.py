@@ -24,19 +24,23 @@ from strandline_cli.client.connection import (
     NoResponseError,
     Option,
     Target,
+    UnknownTopicError,
     cluster_options,
     find_topic,
     is_error,
     names_argument,
     no_topic,
+    permitted_topics,
     result_of,
 )
 from strandline_cli.client.denials import needs, user_of
 from strandline_cli.commands import topic_contents, topic_copy
+from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes, preview_deletion
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
     WIDE,
+    dry_run_option,
     format_table,
     listed,
     output_option,
@@ -44,8 +48,10 @@ from strandline_cli.output import (
     print_object,
     printable,
     warn,
+    yes_option,
 )
 from strandline_cli.store.layout import DataDir
+from strandline_cli.topic_losses import TopicChange
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -56,6 +62,7 @@ if TYPE_CHECKING:
     from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_COUNTED_PARTITIONS = 1_000
+_MAX_LISTED_DELETED = 10
 _WIDE_COLUMNS = ("UNPROTECTED", "STORED", "AGE")
 _COUNT_TIMEOUT_S = 3.0
 """A list must not wait long for a broker, because people use it to find out what is wrong."""
@@ -104,6 +111,7 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     from strandline_cluster.model import TOPIC
 
     table: list[summary.Row] = []
+    deleted: set[str] = set()
 
     async def read(store: SqliteStore) -> None:
         objects, _ = await store.list(TOPIC)
@@ -113,6 +121,8 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
         if names:
             objects, retained = _chosen(names, objects, retained)
             slices = [slice_ for slice_ in slices if slice_.topic_name in retained]
+        else:
+            deleted.update(slice_.topic_name for slice_ in slices if slice_.deleting)
         found = {"apiVersion": "v1", "kind": "List", "items": objects, "withoutTopicObject": retained}
         single = objects[0] if len(names) == 1 and objects else found
         every = sorted([*map(summary.topic_name, objects), *retained])
@@ -131,6 +141,14 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     inspect.with_store(target.existing_data_dir, read)
     if table:
         _print_table(target, table[0], table[1:])
+        _print_deleted(sorted(deleted))
+
+
+def _print_deleted(names: Sequence[str]) -> None:
+    if names:
+        unlisted = len(names) - _MAX_LISTED_DELETED
+        shown = ", ".join(names[:_MAX_LISTED_DELETED]) + (f" and {unlisted} more" if unlisted > 0 else "")
+        click.echo(f"deleted, but not purged yet: {shown}; see: strandline topics undelete --help", err=True)
 
 
 async def _is_restoring(store: SqliteStore) -> bool:
@@ -156,8 +174,8 @@ def _chosen(
 def _unknown(name: str, known: set[str]) -> click.ClickException:
     from strandline_cluster.validation.schema import did_you_mean
 
-    return click.ClickException(
-        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics"
+    return UnknownTopicError(
+        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics", name
     )
 
 
@@ -366,6 +384,7 @@ def create(
         NewTopic(name, num_partitions=partitions or -1, replication_factor=replicas or -1, config=config)
         for name in names
     ]
+    target.warn_about_deleted(names)
     _report_results("created", target.admin().create_topics(wanted, request_timeout=30))
 
 
@@ -376,6 +395,8 @@ def create(
 )
 @_config_option
 @unset_option
+@dry_run_option
+@yes_option
 @cluster_options
 @needs(topic="AlterConfigs (Alter for --partitions)")
 def alter(
@@ -383,9 +404,14 @@ def alter(
     partitions: int | None,
     assignments: Sequence[str],
     unset: Sequence[str],
+    dry_run: bool,
+    yes: bool,
     target: Target,
 ) -> None:
-    """Change settings of topics, or add partitions. If a manifest declares the topic, change the manifest instead."""
+    """Change settings of topics, or add partitions. If a manifest declares the topic, change the manifest instead.
+
+    A change that deletes records reports how many, and prompts on a terminal.
+    """
     from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
 
     wanted = parse_changes(assignments, unset)
@@ -411,13 +437,30 @@ def alter(
         _report_results(None, admin.create_partitions(more, request_timeout=30, validate_only=True))
     if changes:
         _report_results(None, configure(validate_only=True))
-        for name in names:
-            _warn(f"topic/{name}: {loss}" for loss in _config_losses(admin, name, wanted))
-        _report_results("configured", configure(validate_only=False))
+    planned = [_read_change(admin, name, wanted, adds_partitions=bool(more)) for name in names]
+    _warn_about_changes(target, planned)
+    losses = preview_changes(target, planned)
+    confirm_losses(losses, "Apply this change?", yes=yes or dry_run)
+    suffix = " (dry run)" if dry_run else ""
+    if changes:
+        _report_results(f"configured{suffix}", configure(validate_only=dry_run))
     if more:
-        _report_results(
-            f"has {plural(partitions or 0, 'partition')}", admin.create_partitions(more, request_timeout=30)
-        )
+        futures = admin.create_partitions(more, request_timeout=30, validate_only=dry_run)
+        _report_results(f"has {plural(partitions or 0, 'partition')}{suffix}", futures)
+
+
+def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
+    """Name the settings that reduce a topic's protection, and the manifests that will undo the changes."""
+    from strandline_cli.store.apply_plan import manifest_warning
+    from strandline_cli.store.stored_cluster import read_local_world
+    from strandline_operator.controller.losses import config_losses
+
+    world = None if target.server else read_local_world(target.data_dir)
+    for change in changes:
+        _warn(f"topic/{change.topic}: {loss}" for loss in config_losses(change.before, change.after))
+        owner = world.owner(change.topic) if world else None
+        if owner and (warning := manifest_warning(change.topic, owner.meta.annotations)):
+            warn(warning)
 
 
 def _check_configurable(admin: AdminClient, name: str) -> None:
@@ -432,13 +475,17 @@ def _check_configurable(admin: AdminClient, name: str) -> None:
         raise no_topic(admin, name)
 
 
-def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | None]) -> list[str]:
-    """Return the data or protection that a topic loses with these settings. None resets a setting to its default."""
+def _read_change(
+    admin: AdminClient, name: str, wanted: Mapping[str, str | None], *, adds_partitions: bool
+) -> TopicChange:
+    """Return a topic's settings before and after a change. None resets a setting to its default."""
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
     from strandline_cluster.topic_config import usable
-    from strandline_operator.controller.losses import config_losses
 
+    # AlterConfigs includes DescribeConfigs, but the permission to add partitions does not.
+    if not wanted and not permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
+        return TopicChange(name, {}, {}, adds_partitions)
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
     entries = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
     before = {key: entry.value for key, entry in entries.items() if entry.value is not None}
@@ -452,26 +499,29 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
         ]
         if inherited:
             after[key] = inherited[0]
-    return list(config_losses(usable(before, tiering=True), usable(after, tiering=True)))
+    return TopicChange(name, usable(before, tiering=True), usable(after, tiering=True), adds_partitions)
 
 
 @topics.command()
 @names_argument("topic", required=True)
+@dry_run_option
+@yes_option
 @cluster_options
 @needs(topic="Delete")
-def delete(names: Sequence[str], target: Target) -> None:
+def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> None:
     """Delete topics with their records, regardless of their deletionPolicy.
 
     A topic is hidden immediately, and its records are purged after its deletionGracePeriod (24h by default). Until then,
-    `strandline topics undelete` brings it back.
+    `strandline topics undelete` brings it back. The command first reports the records and group offsets that it
+    deletes, and prompts on a terminal.
 
     In a data directory, the name of a Topic object that conflicts with an older one deletes only that object. As with
     kubectl, so does `strandline delete topic NAME` for a Topic from a manifest with deletionPolicy Retain.
     """
     if target.server:
-        admin = _admin_for_existing(target, names)
-        _warn([_REMOTE_DELETION.format(names=" ".join(names))])
-        _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
+        _delete_topics(
+            target, names, [_REMOTE_DELETION.format(names=" ".join(names))], dry_run=dry_run, yes=yes
+        )
         return
     import asyncio
 
@@ -490,20 +540,29 @@ def delete(names: Sequence[str], target: Target) -> None:
             )
         stalled = retaining | stalled
     if existing := [name for name in names if name not in stalled]:
-        admin = _admin_for_existing(target, existing)
-        _warn(asyncio.run(deletion_warnings(target.existing_data_dir, existing)))
-        _report_results("deleted", admin.delete_topics(existing, request_timeout=30))
+        warnings = asyncio.run(deletion_warnings(target.existing_data_dir, existing))
+        _delete_topics(target, existing, warnings, dry_run=dry_run, yes=yes)
     for name, obj in stalled.items():
-        asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
-        click.echo(f"topic/{name} deleted")
+        if not dry_run:
+            asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
+        click.echo(f"topic/{name} deleted{' (dry run)' if dry_run else ''}")
 
 
-def _admin_for_existing(target: Target, names: Sequence[str]) -> AdminClient:
-    """Return an admin client. Raises ClickException if any of the topics does not exist."""
+def _delete_topics(
+    target: Target, names: Sequence[str], warnings: Sequence[str], *, dry_run: bool, yes: bool
+) -> None:
+    """Delete topics with Kafka's API. Raises ClickException, and deletes nothing, if any of them does not exist."""
     admin = target.admin()
     for name in names:
         find_topic(admin, name)
-    return admin
+    losses = preview_deletion(target, names)
+    _warn(warnings)
+    if dry_run:
+        for name in names:
+            click.echo(f"topic/{name} deleted (dry run)")
+        return
+    confirm_losses(losses, f"Delete {plural(len(names), 'topic')}?", yes=yes)
+    _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
 
 
 @topics.command()

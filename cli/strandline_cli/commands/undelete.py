@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -18,8 +17,10 @@ import click
 
 from strandline_cli.store import summary
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
-from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.store.deleted_topics import undelete_command
+from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
 from strandline_cli.store.stored_cluster import read_world
+from strandline_cli.text import warn
 from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.json_patch import apply as apply_patch
 from strandline_cluster.json_patch import pointer
@@ -45,11 +46,10 @@ async def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
     """Return when the records of these topics of `strandline dev` will be purged, and how to get them back."""
     async with open_store(data_dir) as store:
         world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
-    where = [] if data_dir == Path(DEFAULT_DATA_DIR) else ["--data-dir", str(data_dir)]
-    return [line for name in names for line in _deletion_warnings(name, world.owner(name), where)]
+    return [line for name in names for line in _deletion_warnings(name, world.owner(name), data_dir)]
 
 
-def _deletion_warnings(name: str, topic: Topic | None, where: Sequence[str]) -> Iterator[str]:
+def _deletion_warnings(name: str, topic: Topic | None, data_dir: Path) -> Iterator[str]:
     period, grace_ms = "24h", DEFAULT_GRACE_PERIOD_MS
     if topic is not None:
         with contextlib.suppress(ValueError):  # The controller then uses the default, too.
@@ -63,7 +63,7 @@ def _deletion_warnings(name: str, topic: Topic | None, where: Sequence[str]) -> 
         yield f"the records of topic {name} will be purged at once and cannot be recovered{retain}"
     else:
         until = format_time(time.time_ns() // 1_000_000 + grace_ms)
-        command = shlex.join(("strandline", "topics", "undelete", name, *where))
+        command = undelete_command(name, data_dir)
         yield (
             f"the records of topic {name} will be purged in {period} ({until}), or earlier if a disk fills up{retain}. "
             f"To get them back until then: {command}"
@@ -117,6 +117,10 @@ async def _undelete(
             click.echo(f"topic/{sets.topic_name} undeleted")
         else:
             click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
+    warn(
+        "consumer groups lose their offsets in a deleted topic; before their consumers start, run: "
+        "strandline groups reset GROUP --topic TOPIC --to POSITION"
+    )
 
 
 async def _read_after_deletions(

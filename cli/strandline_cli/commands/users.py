@@ -165,12 +165,12 @@ def _add_remote(
 ) -> None:
     with protocol_admin.connect(target) as admin:
         before = remote.list_users(admin).get(name, [])
-        if before:
-            warn(f"the previous password of {name} stops working")
         for mechanism in wanted:
             remote.set_password(admin, name, password, mechanism.value, iterations)
         # Otherwise the previous password would stay valid with another mechanism.
         remote.delete_credentials(admin, name, [stored for stored in before if stored not in wanted])
+    if before:
+        warn(f"the previous password of {name} stops working")
     click.echo(f"{'changed' if before else 'added'} {name} ({', '.join(wanted)})")
 
 
@@ -187,8 +187,8 @@ def remove(name: str, file: Path | None, target: Target) -> None:
             mechanisms = known.get(name)
             if not mechanisms:
                 raise _no_user(name, known)
-            warn(_REMOVAL.format(name=name))
             remote.delete_credentials(admin, name, mechanisms)
+        warn(_REMOVAL.format(name=name))
         click.echo(f"removed {name}")
         return
     if file is None:
@@ -199,8 +199,8 @@ def remove(name: str, file: Path | None, target: Target) -> None:
     document = _read(file)
     if document["users"].pop(name, None) is None:
         raise _no_user(name, document["users"], file)
-    warn(_REMOVAL.format(name=name))
     _write(file, document)
+    warn(_REMOVAL.format(name=name))
     click.echo(f"removed {name} from {file}")
 
 
@@ -244,6 +244,8 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
 
     A User object can be deleted here, but its password cannot be changed, because the controller generates it.
     """
+    from strandline_cli.store.apply_plan import manifest_warning
+
     async with open_store(data_dir) as store:
         cluster = await store.cluster_name(CLUSTER_NAME)
         declared = [User.from_object(obj) for obj in (await store.list(USER))[0]]
@@ -253,6 +255,8 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
                     f"warning: deleting user/{user.name} also deletes its ACLs, including Deny rules",
                     err=True,
                 )
+                if warning := manifest_warning(user.name, user.meta.annotations):
+                    warn(warning)
                 await store.delete_if(USER, user.name, uid=user.uid)
                 # A password from `users add` or a Kafka client must not outlive the User.
                 await change_credentials(store, cluster, lambda _: {client_key(name): None})

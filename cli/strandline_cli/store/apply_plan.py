@@ -23,6 +23,7 @@ from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
 from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
 from strandline_cli.store.stored_cluster import read_world
+from strandline_cli.topic_losses import TopicChange
 from strandline_cluster import tenancy, topic_config
 from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.formats import FORMAT_VERSION
@@ -71,6 +72,16 @@ class Applied(StrEnum):
     CREATED = "created"
     CONFIGURED = "configured"
     UNCHANGED = "unchanged"
+
+
+def manifest_warning(name: str, annotations: Mapping[str, str]) -> str | None:
+    """Return the warning for a change to an object that `strandline dev --manifests` has applied."""
+    if not (source := annotations.get(ANNOTATION_SOURCE)):
+        return None
+    return (
+        f"{source} in the --manifests directory declares {name} too, so the next start undoes this change unless that "
+        "file has it"
+    )
 
 
 def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
@@ -243,6 +254,40 @@ class ApplyPlanner:
                     topics.setdefault(loss, []).append(sets.topic_name)
         for loss, names in topics.items():
             yield f"a tenant's limit applies to {first_names(sorted(names))}: {loss}"
+
+    def topic_changes(self, changes: Sequence[ObjectChange]) -> list[TopicChange]:
+        """Return the combined effect of Topics, cluster-wide defaults and tenants' limits on the existing topics."""
+        world = self._world
+        changed = [change.new for change in changes if change.outcome is not Applied.UNCHANGED]
+        topics = [Topic.from_object(obj) for obj in changed if obj["kind"] == TOPIC]
+        declared = {topic.topic_name: topic for topic in topics}
+        names = set(declared)
+        if any(obj["kind"] == CLUSTER for obj in changed):
+            names.update(sets.topic_name for sets in world.sets)
+        defaults = replace(world, cluster=self._future_cluster).topic_defaults
+        effects = []
+        for name in sorted(names.difference(INTERNAL_TOPICS)):
+            topic = declared.get(name) or world.owner(name)
+            existing = world.live_sets(name) or (undelete_target(world, topic) if topic else None)
+            if existing is not None:
+                after = self._with_tenant_limits(existing, self._future_config(existing, topic, defaults))
+                partition_count = sum(len(slice_.partitions) for slice_ in existing.slices)
+                adds_partitions = name in declared and declared[name].partitions > partition_count
+                effects.append(TopicChange(name, existing.head.config, after, adds_partitions))
+        return effects
+
+    def _future_config(
+        self, existing: TopicSets, topic: Topic | None, defaults: Mapping[str, str]
+    ) -> Mapping[str, str]:
+        if topic is not None:
+            return {
+                **defaults,
+                **topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world)),
+            }
+        if existing.head.owner is None or not existing.head.owner.topic:
+            return existing.head.config
+        # The planner does not read tenants' Topics, so it assumes that a value equal to the default is inherited.
+        return {**defaults, **dict(existing.head.config.items() - self._world.topic_defaults.items())}
 
     async def write(self, document: Document, planned: ObjectChange) -> ObjectChange:
         """Write a planned change, and plan it again if the object has changed meanwhile. Raises the errors of `plan`."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
+from strandline_cli.store.layout import CLUSTER_NAME, open_store
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -47,3 +50,13 @@ async def read_world(store: ClusterStore, cluster: str) -> World:
         topics=tuple(topic for topic in await read(TOPIC, Topic.from_object) if topic.cluster == cluster),
         sets=group_sets((slice_ for slice_, _ in slices if slice_.cluster == cluster), grace_periods_ms),
     )
+
+
+def read_local_world(data_dir: Path) -> World:
+    """Like `read_world`, for the cluster of `strandline dev` and a caller without an event loop."""
+
+    async def read() -> World:
+        async with open_store(data_dir) as store:
+            return await read_world(store, await store.cluster_name(CLUSTER_NAME))
+
+    return asyncio.run(read())

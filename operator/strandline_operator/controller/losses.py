@@ -45,6 +45,8 @@ def ambiguous_settings(config: Mapping[str, str]) -> Iterator[str]:
     for name, value in config.items():
         if topic_config.Unit.of(name) is topic_config.Unit.TIME and re.fullmatch(r"[\d.\s]+M\s*", value):
             yield f"{name}={value} means minutes, not months or millions; write days instead, as in 180d"
+        if name == "retention.ms" and re.fullmatch(r"[1-9][0-9]{0,2}", number := value.strip()):
+            yield f"{name}={number} means milliseconds; for days, write {number}d"
         if name == "cleanup.policy" and not value.strip():
             yield "cleanup.policy is empty, so retention does not apply and the topic grows without limit"
 

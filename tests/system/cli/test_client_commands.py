@@ -6,7 +6,6 @@ import base64
 import contextlib
 import json
 import os
-import pty
 import re
 import signal
 import socket
@@ -22,7 +21,7 @@ from confluent_kafka import Consumer, Producer
 from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.harness import search
-from tests.harness.commands import PROGRAM, invoke, strandline
+from tests.harness.commands import PROGRAM, invoke, run_on_terminal, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.share_workers import holding_first_record
@@ -89,24 +88,11 @@ def test_json_keeps_every_byte_of_a_record(shell: Shell) -> None:
 
 def on_a_terminal(shell: Shell, *command: str, typed: bytes = b"") -> str:
     """Return what a command shows on a terminal."""
-    screen, terminal = pty.openpty()
-    os.write(screen, typed)
-    process = subprocess.Popen(
-        [str(PROGRAM), *command],
-        stdin=terminal,
-        stdout=terminal,
-        stderr=terminal,
-        cwd=shell.folder,
-        env=shell.environment,
+    exit_code, shown = run_on_terminal(
+        *command, typed=typed, folder=shell.folder, environment=shell.environment
     )
-    os.close(terminal)
-    shown = b""
-    with contextlib.suppress(OSError):  # so does a terminal end
-        while data := os.read(screen, 4096):
-            shown += data
-    os.close(screen)
-    assert process.wait(DEADLINE_S) == 0
-    return shown.decode().replace("\r\n", "\n")
+    assert exit_code == 0, shown
+    return shown
 
 
 def test_control_characters_of_records_do_not_reach_a_terminal(shell: Shell) -> None:
@@ -446,7 +432,7 @@ def test_describe_waits_for_a_broker_that_lags_the_store(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shell.out("topics", "create", "fresh", "--partitions", "1")
-    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("there is no topic fresh")] * 2
+    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("there is no topic fresh", "fresh")] * 2
 
     def find_topic_late(admin, name):
         if errors:

@@ -1,13 +1,15 @@
 """Commands that can destroy or hide data, against one real cluster that was restored and started with the wrong bucket."""
 
 import asyncio
+import json
 import shlex
 import shutil
+import time
 
 import pytest
 from tests.crash.restore_run import in_bucket
 from tests.crash.tiering_run import TOPIC
-from tests.harness.commands import invoke, strandline
+from tests.harness.commands import invoke, run_on_terminal, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.waiting import wait_for
 
@@ -42,9 +44,20 @@ def test_a_start_with_the_right_bucket_repairs_the_restored_cluster(data_dir):
 def test_delete_prints_the_command_that_undoes_it(data_dir):
     strandline("topics", "create", "kept", "-p", 1, "-c", "retention.ms=-1", "--data-dir", data_dir)
     strandline("produce", "kept", "--data-dir", data_dir, stdin=TEXT)
+    strandline("groups", "reset", "billing", "--topic", "kept", "--to", 2, "--data-dir", data_dir)
+    assert "(dry run)" in strandline("topics", "delete", "kept", "--dry-run", "--data-dir", data_dir)
     deleted = invoke("delete", "topic", "kept", "--data-dir", data_dir)
     assert (deleted.exit_code, deleted.stdout) == (0, "topic/kept deleted\n")
     assert "will be purged in 24h" in deleted.stderr
+    assert "this deletes all 20 records" in deleted.stderr
+    assert (
+        "group billing loses its offsets, which an undelete does not restore: kept-0 at 2" in deleted.stderr
+    )
+    assert "not purged yet: kept" in invoke("topics", "--data-dir", data_dir).stderr
+    # The rejected line must not create a topic, which would prevent the undelete below.
+    for command in (["consume"], ["produce", "--json"]):
+        result = invoke(*command, "kept", "--data-dir", data_dir, stdin="not JSON")
+        assert (result.exit_code, "strandline topics undelete kept" in result.stderr) == (1, True)
     _, *words = shlex.split(deleted.stderr.rpartition("until then: ")[2])
     assert strandline(*words) == "topic/kept undeleted\n"
     # The command writes to the cluster store, and the broker learns of the change shortly afterwards.
@@ -65,4 +78,84 @@ def test_alter_checks_everything_first_and_warns_of_a_shorter_retention(data_dir
     unset = invoke("topics", "alter", "altered", "--unset", "retention.ms", "--data-dir", data_dir)
     assert (unset.exit_code, "retention.ms changes from -1 to 604800000" in unset.stderr) == (0, True), (
         unset.output
+    )
+
+
+def aged_records(*records):
+    """Return the input of `produce --json` for pairs of a key and an age in days."""
+    return "\n".join(
+        json.dumps({"key": key, "value": "v" * 1000, "timestamp": int((time.time() - days * 86_400) * 1000)})
+        for key, days in records
+    )
+
+
+@pytest.fixture(scope="module")
+def audit(data_dir):
+    """Return the arguments that select a topic with five records."""
+    arguments = ("audit", "--data-dir", data_dir)
+    strandline("topics", "create", *arguments, "-p", 1, "-c", "retention.ms=365d")
+    strandline(
+        "produce",
+        *arguments,
+        "--json",
+        stdin=aged_records(("a", 50), (None, 40), ("a", 3), ("a", 2), ("b", 1)),
+    )
+    return arguments
+
+
+@pytest.mark.parametrize(
+    ("options", "warning"),
+    [
+        ("-c retention.ms=30", "a retention of 30 milliseconds deletes all 5 records"),
+        ("-c retention.ms=30d", "a retention of 30 days deletes 2 of its 5 records"),
+        ("-c retention.ms=60d", "deletes no existing record"),
+        ("-c retention.bytes=2500", "2.4 KiB per partition deletes about 3 of its 5 records"),
+        ("-c cleanup.policy=compact", "deletes 3 of its 5 records"),
+        ("-c cleanup.policy=compact -p 2", "more partitions move keys"),
+    ],
+)
+def test_a_dry_run_counts_the_records_and_changes_nothing(audit, options, warning):
+    before = json.loads(strandline("topics", "list", *audit, "-o", "json"))["spec"]
+    result = invoke("topics", "alter", *audit, *options.split(), "--dry-run")
+    assert result.stdout.startswith("topic/audit configured (dry run)\n")
+    assert warning in result.stderr
+    assert json.loads(strandline("topics", "list", *audit, "-o", "json"))["spec"] == before
+
+
+def test_a_declined_prompt_changes_nothing(data_dir, audit, tmp_path):
+    stored = strandline("topics", "list", *audit, "-o", "json")
+    (tmp_path / "audit.json").write_text(stored.replace("31536000000", "30"))
+    for command in (
+        ("topics", "alter", *audit, "-c", "retention.ms=30"),
+        ("topics", "delete", *audit),
+        ("apply", "-f", tmp_path / "audit.json", "--data-dir", data_dir),
+    ):
+        exit_code, shown = run_on_terminal(*command, typed=b"\n")
+        assert (exit_code, "deletes all 5 records" in shown, "[y/N]" in shown) == (1, True, True), shown
+    assert "31536000000" in strandline("topics", "list", *audit, "-o", "json")
+
+
+def test_yes_skips_the_prompt(data_dir):
+    strandline("produce", "scratch", "--data-dir", data_dir, stdin=TEXT)
+    exit_code, shown = run_on_terminal(
+        "topics", "delete", "scratch", "--yes", "--data-dir", data_dir, typed=b"n\n"
+    )
+    assert (exit_code, "[y/N]" in shown) == (0, False)
+
+
+def test_an_import_reports_expired_records(data_dir):
+    lines = aged_records(("a", 1), ("b", 8), ("c", 9))
+    result = invoke("produce", "imported", "--json", "--data-dir", data_dir, stdin=lines)
+    assert result.stdout == "3 records written to imported\n"
+    assert "line 2 is older than the topic's retention of 7 days" in result.stderr
+    assert "2 records of the input have already expired" in result.stderr
+
+
+def test_sasl_on_a_plain_listener_names_the_cause(audit, tmp_path):
+    (tmp_path / "login").write_text(
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=a\nsasl.password=b"
+    )
+    assert (
+        "this listener does not use SASL"
+        in invoke("consume", *audit, "--properties", tmp_path / "login").stderr
     )

@@ -36,6 +36,7 @@ _VERSIONS: Final = {
     ApiKey.LIST_OFFSETS: range(9, 10),
     ApiKey.LIST_GROUPS: range(6),
     ApiKey.DESCRIBE_CONFIGS: range(1, 5),
+    ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),
     ApiKey.OFFSET_DELETE: range(1),
     ApiKey.DELETE_ACLS: range(1, 4),
     ApiKey.DESCRIBE_CLIENT_QUOTAS: range(2),

@@ -1,13 +1,17 @@
-"""Queries a topic's partitions, offsets, record counts and settings."""
+"""Queries a topic's partitions, offsets, record counts and settings. The callers print the results.
+
+A partition's *range* is its offsets from the log start to the end. Functions that take a client send requests, and
+convert the responses to the types below. Functions without a client only decide.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -28,7 +32,7 @@ from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cluster.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
-    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.admin import AdminClient, TopicMetadata  # type: ignore[attr-defined]
 
 MAX_COUNTED_OFFSETS: Final = 2_000
 """Records are counted by reading them only in ranges up to this length."""
@@ -47,8 +51,18 @@ class PartitionInfo:
     leader: int | None
     replicas: list[int]
     isr: list[int]
-    start: int | None
-    end: int | None
+    start: int | None = None
+    end: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TierOffsets:
+    """Where a partition's records are stored. An offset is None unless the leader reports it."""
+
+    volume_start: int | None = None
+    """The first offset on the leader's volume."""
+    bucket_end: int | None = None
+    """The offset after the last one in the bucket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,22 +76,34 @@ class Setting:
 
 def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     """Return the partitions of a topic, in order. Raises ClickException if the topic does not exist."""
-    found = sorted(find_topic(admin, topic).partitions, key=lambda partition: partition.id)
-    leaders = _leaders(found)
+    partitions = _read_replicas(admin, topic)
     # ListOffsets for a partition without a leader would wait until it times out.
-    online = [(topic, number) for number in leaders]
+    online = [(topic, number) for number in _online_numbers(partitions)]
     starts, ends = known_offsets(admin, online, "earliest"), known_offsets(admin, online, "latest")
     return [
-        PartitionInfo(
-            partition.id,
-            leaders.get(partition.id),
-            [node.id for node in partition.replicas],
-            [node.id for node in partition.isr],
-            starts.get((topic, partition.id)),
-            ends.get((topic, partition.id)),
-        )
-        for partition in found
+        replace(info, start=starts.get((topic, info.partition)), end=ends.get((topic, info.partition)))
+        for info in partitions
     ]
+
+
+def _read_replicas(admin: AdminClient, topic: str) -> list[PartitionInfo]:
+    """Return the partitions of a topic in order, without their offsets."""
+    partitions = []
+    for described in find_topic(admin, topic).partitions:
+        has_leader = described.leader is not None and described.leader.id >= 0
+        partitions.append(
+            PartitionInfo(
+                partition=described.id,
+                leader=described.leader.id if has_leader else None,
+                replicas=[node.id for node in described.replicas],
+                isr=[node.id for node in described.isr],
+            )
+        )
+    return sorted(partitions, key=lambda info: info.partition)
+
+
+def _online_numbers(partitions: Iterable[PartitionInfo]) -> set[int]:
+    return {info.partition for info in partitions if info.leader is not None}
 
 
 def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[int]]) -> None:
@@ -89,17 +115,9 @@ def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[
     for topic, numbers in partitions.items():
         while time.monotonic() < deadline:
             with contextlib.suppress(UnknownTopicError):
-                if _leaders(find_topic(admin, topic).partitions).keys() >= set(numbers):
+                if _online_numbers(_read_replicas(admin, topic)) >= set(numbers):
                     break
             time.sleep(_METADATA_POLL_S)
-
-
-def _leaders(partitions: Iterable[Any]) -> dict[int, int]:
-    return {
-        partition.id: partition.leader.id
-        for partition in partitions
-        if partition.leader and partition.leader.id >= 0
-    }
 
 
 def count_records(
@@ -125,104 +143,148 @@ def count_topics(
 
     Raises ClickException if the controller does not respond within the timeout.
     """
+    ranges = topic_ranges(admin, read_metadata(admin, timeout_s), names, timeout_s)
+    return _sum_by_topic(count_ranges(target, admin, ranges))
+
+
+def _sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
+    totals: Counter[str] = Counter()
+    for (topic, _), count in counts.items():
+        totals[topic] += count
+    return dict(totals)
+
+
+def read_metadata(admin: AdminClient, timeout_s: float) -> Mapping[str, TopicMetadata]:
+    """Return the topics that the user may describe, in preparation for counting. Raises ClickException."""
     from confluent_kafka import KafkaException
 
     # Counting checks permissions at the controller, with a long timeout, so fail early if the controller is down.
     result_of(admin.describe_cluster(request_timeout=timeout_s))
     try:
-        known = admin.list_topics(timeout=timeout_s).topics
+        return admin.list_topics(timeout=timeout_s).topics
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
-    ranges = topic_ranges(admin, known, names, timeout_s)
-    totals: Counter[str] = Counter()
-    for (name, _), count in count_ranges(target, admin, ranges).items():
-        totals[name] += count
-    return dict(totals)
 
 
 def topic_ranges(
-    admin: AdminClient, metadata: Mapping[str, Any], names: Iterable[str], timeout_s: float
+    admin: AdminClient, metadata: Mapping[str, TopicMetadata], names: Iterable[str], timeout_s: float
 ) -> dict[Partition, range]:
-    """Return the offsets of all partitions of each topic. A topic is omitted if any of its offsets is unknown."""
-    online = [
-        (name, number)
-        for name in names
-        if name in metadata and all(partition.leader >= 0 for partition in metadata[name].partitions.values())
-        for number in metadata[name].partitions
-    ]
-    starts = known_offsets(admin, online, "earliest", timeout_s=timeout_s)
+    """Return the ranges of all partitions of each topic. A topic is omitted if any of its offsets is unknown."""
+    partitions = _partitions_of_online_topics(metadata, names)
+    starts = known_offsets(admin, partitions, "earliest", timeout_s=timeout_s)
     ends = known_offsets(admin, starts, "latest", timeout_s=timeout_s)
-    incomplete = {name for name, _ in set(online) - ends.keys()}
-    return {part: range(starts[part], end) for part, end in ends.items() if part[0] not in incomplete}
+    return _ranges_of_complete_topics(partitions, starts, ends)
+
+
+def _partitions_of_online_topics(
+    metadata: Mapping[str, TopicMetadata], names: Iterable[str]
+) -> list[Partition]:
+    online: list[Partition] = []
+    for topic in names:
+        partitions = metadata[topic].partitions if topic in metadata else {}
+        if all(partition.leader >= 0 for partition in partitions.values()):
+            online += [(topic, number) for number in partitions]
+    return online
+
+
+def _ranges_of_complete_topics(
+    partitions: Iterable[Partition], starts: Mapping[Partition, int], ends: Mapping[Partition, int]
+) -> dict[Partition, range]:
+    incomplete_topics = {topic for topic, number in partitions if (topic, number) not in ends}
+    return {
+        (topic, number): range(starts[topic, number], end)
+        for (topic, number), end in ends.items()
+        if topic not in incomplete_topics
+    }
 
 
 def count_ranges(
     target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
 ) -> dict[Partition, int]:
     """Count the records of small ranges by reading them. Other ranges count offsets."""
-    small = {
-        partition: offsets for partition, offsets in ranges.items() if len(offsets) <= MAX_COUNTED_OFFSETS
-    }
-    starts = [(partition, offsets.start) for partition, offsets in small.items()]
-    counted = lags(target, admin, starts, {partition: offsets.stop for partition, offsets in small.items()})
-    return {
-        partition: counted.get((partition, offsets.start), len(offsets))
-        for partition, offsets in ranges.items()
-    }
+    counts = {partition: len(offsets) for partition, offsets in ranges.items()}
+    small_partitions = [partition for partition, count in counts.items() if count <= MAX_COUNTED_OFFSETS]
+    starts = [(partition, ranges[partition].start) for partition in small_partitions]
+    ends = {partition: ranges[partition].stop for partition in small_partitions}
+    for (partition, _), record_count in lags(target, admin, starts, ends).items():
+        counts[partition] = record_count
+    return counts
 
 
-def tier_offsets(
-    admin: ProtocolAdmin, leaders: Mapping[Partition, int]
-) -> dict[Partition, tuple[int | None, int | None]]:
-    """Return each partition's first offset on its leader's volume, and the offset after its last one in the bucket.
-
-    The result is empty for brokers before Kafka 3.9, which cannot report them.
-    """
+def tier_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int]) -> dict[Partition, TierOffsets]:
+    """Return the tiers of each partition. The result is empty for brokers before Kafka 3.9, which cannot report them."""
     if not admin.supports(ApiKey.LIST_OFFSETS):
         return {}
-    local, tiered = (_special_offsets(admin, leaders, at) for at in (_EARLIEST_LOCAL, _LATEST_TIERED))
+    volume_starts = _read_offsets(admin, leaders, _EARLIEST_LOCAL)
+    last_uploaded = _read_offsets(admin, leaders, _LATEST_TIERED)
+    bucket_ends = {partition: offset + 1 for partition, offset in last_uploaded.items()}
     return {
-        partition: (local.get(partition), tiered[partition] + 1 if partition in tiered else None)
+        partition: TierOffsets(volume_starts.get(partition), bucket_ends.get(partition))
         for partition in leaders
     }
 
 
-def _special_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int], at: int) -> dict[Partition, int]:
-    by_leader: dict[int, dict[str, list[object]]] = {}
+def _read_offsets(
+    admin: ProtocolAdmin, leaders: Mapping[Partition, int], timestamp: int
+) -> dict[Partition, int]:
+    """Send ListOffsets with a special timestamp that librdkafka does not support."""
+    offsets = {}
+    for leader, numbers_by_topic in _group_by_leader(leaders).items():
+        requested = []
+        for name, numbers in numbers_by_topic.items():
+            rows = [{"partition_index": number, "timestamp": timestamp} for number in numbers]
+            requested.append({"name": name, "partitions": rows})
+        response = admin.send(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": requested}, leader)
+        for topic in response.topics:
+            for row in topic.partitions:
+                if not row.error_code and row.offset >= 0:
+                    offsets[topic.name, row.partition_index] = row.offset
+    return offsets
+
+
+def _group_by_leader(leaders: Mapping[Partition, int]) -> dict[int, dict[str, list[int]]]:
+    by_leader: dict[int, dict[str, list[int]]] = {}
     for (topic, number), leader in leaders.items():
-        part = {"partition_index": number, "timestamp": at}
-        by_leader.setdefault(leader, {}).setdefault(topic, []).append(part)
-    found = {}
-    for leader, wanted in by_leader.items():
-        topics = [{"name": name, "partitions": parts} for name, parts in wanted.items()]
-        for result in admin.send(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, leader).topics:
-            for response in result.partitions:
-                if not response.error_code and response.offset >= 0:
-                    found[result.name, response.partition_index] = response.offset
-    return found
+        by_leader.setdefault(leader, {}).setdefault(topic, []).append(number)
+    return by_leader
+
+
+def local_sizes(
+    admin: ProtocolAdmin, broker: int, numbers_by_topic: Mapping[str, list[int]], timeout_s: float
+) -> dict[Partition, int]:
+    """Return the bytes of partitions on a broker's volume. That needs the permission Describe on the cluster."""
+    requested = [{"topic": name, "partitions": numbers} for name, numbers in numbers_by_topic.items()]
+    response = admin.send_once(ApiKey.DESCRIBE_LOG_DIRS, {"topics": requested}, broker, timeout_s)
+    sizes = {}
+    for directory in response.results:
+        for topic in directory.topics:
+            for row in topic.partitions:
+                sizes[topic.name, row.partition_index] = row.partition_size
+    return sizes
 
 
 def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:
     """Return a topic's settings by name, or None if the user lacks the permission DescribeConfigs."""
-    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
-
-    if not permitted_topics(admin, [topic], "DESCRIBE_CONFIGS"):
-        return None
-    resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
-    entries = result_of(admin.describe_configs([resource], request_timeout=TIMEOUT_S)[resource])
-    return [Setting(name, entry.value, bool(entry.is_default)) for name, entry in sorted(entries.items())]
+    return dict(_read_settings(admin, [topic])).get(topic)
 
 
 def mirrored_topics(admin: AdminClient, names: Collection[str]) -> set[str]:
     """Return the topics that are known to have `mirror.source`. That needs the permission DescribeConfigs."""
+    mirrored = set()
+    with contextlib.suppress(click.ClickException):
+        for topic, settings in _read_settings(admin, names):
+            if any(setting.name == MIRROR_SOURCE and setting.value for setting in settings):
+                mirrored.add(topic)
+    return mirrored
+
+
+def _read_settings(admin: AdminClient, names: Collection[str]) -> Iterator[tuple[str, list[Setting]]]:
+    """Yield the name and the settings of each topic on which the user has DescribeConfigs. Raises ClickException."""
     from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
-    found = set()
-    with contextlib.suppress(click.ClickException):
-        permitted = permitted_topics(admin, names, "DESCRIBE_CONFIGS")
-        resources = [ConfigResource(ConfigResource.Type.TOPIC, name) for name in permitted]
-        futures = admin.describe_configs(resources, request_timeout=TIMEOUT_S) if resources else {}
-        for resource, future in futures.items():
-            if (entry := result_of(future).get(MIRROR_SOURCE)) is not None and entry.value:
-                found.add(resource.name)
-    return found
+    permitted = permitted_topics(admin, names, "DESCRIBE_CONFIGS")
+    resources = [ConfigResource(ConfigResource.Type.TOPIC, name) for name in permitted]
+    futures = admin.describe_configs(resources, request_timeout=TIMEOUT_S) if resources else {}
+    for resource, future in futures.items():
+        entries = sorted(result_of(future).items())
+        yield resource.name, [Setting(name, entry.value, bool(entry.is_default)) for name, entry in entries]

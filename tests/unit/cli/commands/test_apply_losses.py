@@ -245,3 +245,36 @@ def test_a_user_may_have_strimzis_single_operation(cluster):
     assert apply(cluster, user(operation="Read")).stdout == "user/app created\n"
     (stored,) = cluster.objects(USER)
     assert [rule.operation.text for rule in access_rules(User.from_object(stored))] == ["Read"]
+
+
+def test_a_default_affects_only_topics_that_inherit_it_and_an_unknown_count_blocks_nothing(cluster):
+    cluster.add_topic("inherits", partitions=1, replicas=1)
+    cluster.add_topic("own", partitions=1, replicas=1, config={"retention.ms": "7d"})
+    result = apply(cluster, manifest(CLUSTER, "demo", config={"retention.ms": "1h"}))
+    assert result.stdout == "cluster/demo configured\n"
+    assert "topic/inherits: a retention of 1 hour deletes an unknown number of records" in result.stderr
+    assert "topic/own" not in result.stderr
+
+
+def test_more_partitions_of_a_compacted_topic_move_its_keys(cluster):
+    cluster.add_topic("table", partitions=1, replicas=1, config=KEPT)
+    assert "move keys" in apply(cluster, manifest(TOPIC, "table", partitions=2, config=KEPT)).stderr
+
+
+def test_a_change_that_the_next_start_undoes_says_so(cluster, folder, tmp_path):
+    (folder / "cluster.yaml").write_text(manifest(CLUSTER, "demo", replicas=3))
+    start_with(cluster, folder)
+    (tmp_path / "cluster.yaml").write_text(manifest(CLUSTER, "demo", **SECURED))
+    result = invoke("apply", "-f", tmp_path / "cluster.yaml", "--data-dir", cluster.path)
+    assert (
+        "cluster.yaml in the --manifests directory declares demo too, so the next start undoes"
+        in result.stderr
+    )
+
+
+def test_the_deletion_of_a_topic_object_has_a_dry_run(cluster):
+    cluster.add_topic("orders", partitions=1, replicas=1, deletionPolicy="Delete")
+    result = invoke("delete", "topic", "orders", "-n", "default", "--dry-run", "--data-dir", cluster.path)
+    assert result.stdout == "topic/orders deleted (dry run)\n"
+    assert "deletes an unknown number of records" in result.stderr
+    assert "deletionTimestamp" not in cluster.get(TOPIC, "orders")["metadata"]

@@ -71,7 +71,10 @@ def test_other_encodings_are_named_and_bytes_stay_bytes() -> None:
         (b'{"vaule": 1}', 'did you mean "value"'),
         (b'{"key": "a"}', 'no "value"'),
         (b'{"valueBase64": "?"}', "not valid Base64"),
-        (b'{"value": 1, "headers": {"a": 1}}', "headers"),
+        (b'{"value": 1, "headers": {"key": "a", "value": 1}}', "one header or two"),
+        (b'{"value": 1, "timestamp": "2026-12-24T18:00"}', "without a time zone"),
+        (b'{"value": 1, "timestamp": "2026-13-24T18:00Z"}', "timestamp"),
+        (b'{"value": 1, "timestamp": "1970-01-01T00:00Z"}', "not after 1970"),
         (b'{"value": 1, "headers": [{"key": null, "value": "a"}]}', "headers"),
         (b'{"value": NaN}', "not a JSON number"),
         (b'{"value": "\\ud800"}', "valueBase64"),
@@ -304,7 +307,7 @@ def test_a_sum_of_lags_is_unknown_if_a_partition_is_offline(monkeypatch: pytest.
     ],
 )
 def test_the_offsets_of_a_copier_have_no_lag(monkeypatch, name, topic, has_member, lag) -> None:
-    source = SimpleNamespace(value="" if topic == "plain" else "cluster/topic")
+    source = SimpleNamespace(is_default=False, value="" if topic == "plain" else "cluster/topic")
     future = Future()
     future.set_result({"mirror.source": source})
     admin = SimpleNamespace(describe_configs=lambda resources, **_: dict.fromkeys(resources, future))
@@ -403,3 +406,20 @@ def test_kafkas_spelling_removes_only_the_acl_that_kafka_would(monkeypatch, verb
     monkeypatch.setattr(acls, "list_acls", lambda _: found)
     result = invoke("acls", verb, "--allow-principal", "User:a", "--topic", "t", "--dry-run")
     assert result.stdout.count("User:a") == count
+
+
+@pytest.mark.parametrize(
+    "time", [b"2023-11-14T22:13:20.123Z", b"2023-11-14 23:13:20.123456789+01", b"2023-11-14 22:13:20.123 UTC"]
+)
+def test_json_lines_may_have_iso_times_and_headers_as_an_object(time):
+    record = parse_json(
+        b'{"value": 1, "timestamp": "%s", "headers": {"a": "b", "n": 1.0, "z": null}}' % time, []
+    )
+    assert record.timestamp == 1_700_000_000_123
+    assert record.headers == [("a", b"b"), ("n", b"1.0"), ("z", None)]
+
+
+def test_an_empty_properties_file_does_not_select_the_local_cluster_silently(tmp_path):
+    (tmp_path / "prod").touch()
+    result = invoke("topics", "--properties", "prod", folder=tmp_path)
+    assert "prod has no bootstrap.servers, so the local cluster" in result.stderr

@@ -52,7 +52,7 @@ def test_the_command_waits_until_the_controller_has_finished_the_deletion(cluste
 
     monkeypatch.setattr(DataDir, "in_use", lambda _: True)
     monkeypatch.setattr("strandline_cli.commands.undelete.asyncio", SimpleNamespace(sleep=run_controller))
-    assert undelete(cluster, "orders").output == "topic/orders undeleted\n"
+    assert undelete(cluster, "orders").stdout == "topic/orders undeleted\n"
     cluster.settle()
     assert cluster.get(TOPIC, "orders")["status"]["topicId"] == topic["status"]["topicId"]
 

@@ -1,0 +1,122 @@
+"""Asks the brokers what a change of topics would delete. A failed request makes a number unknown, and raises nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from strandline_cli.client.admin import groups, topics
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
+from strandline_cli.client.connection import Target, is_permitted_on_cluster, permitted_topics
+from strandline_cli.client.counting import sample_keys
+from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, count_compacted, estimate_excess
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+_REQUEST_TIMEOUT_S: Final = 3.0
+_COUNTING_S: Final = 10.0
+"""No further count starts after this time, because the change may be urgent, as with a full disk."""
+_MAX_GROUPS: Final = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class GroupOffsets:
+    """The committed offsets in some topics."""
+
+    by_group: Mapping[str, Mapping[Partition, int]]
+    is_complete: bool
+
+
+def count_losses(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
+    """Return a loss for each hazard."""
+    if not hazards:
+        return []
+    deadline = time.monotonic() + _COUNTING_S
+    try:
+        admin = replace(target, connect_timeout_s=_REQUEST_TIMEOUT_S).admin()
+        metadata = topics.read_metadata(admin, _REQUEST_TIMEOUT_S)
+    except click.ClickException:
+        return [Loss(hazard) for hazard in hazards]
+    losses = []
+    for hazard in hazards:
+        loss = Loss(hazard)
+        if time.monotonic() < deadline:
+            with contextlib.suppress(click.ClickException):
+                if ranges := topics.topic_ranges(admin, metadata, [hazard.topic], _REQUEST_TIMEOUT_S):
+                    loss = _count(target, admin, hazard, ranges)
+        losses.append(loss)
+    return losses
+
+
+def _count(target: Target, admin: AdminClient, hazard: Hazard, ranges: Mapping[Partition, range]) -> Loss:
+    ranges = {partition: offsets for partition, offsets in ranges.items() if offsets}
+    total = sum(topics.count_ranges(target, admin, ranges).values())
+    if not total or hazard.cause in (Cause.DELETION, Cause.MOVED_KEYS):
+        return Loss(hazard, total, total)
+    if hazard.cause is Cause.AGE:
+        return Loss(hazard, total, _count_older(target, admin, ranges, hazard.limit))
+    if hazard.cause is Cause.SIZE:
+        logs = _read_sizes(target, admin, ranges)
+        excess = None if logs is None else estimate_excess(logs, hazard.limit)
+        return Loss(hazard, total, None if excess is None else min(excess, total))
+    if not permitted_topics(admin, [hazard.topic], "READ"):
+        return Loss(hazard, total)
+    samples = sample_keys(target, ranges).values()
+    return Loss(hazard, total, sum(map(count_compacted, samples)), is_partial=sum(map(len, samples)) < total)
+
+
+def _count_older(
+    target: Target, admin: AdminClient, ranges: Mapping[Partition, range], age_ms: int
+) -> int | None:
+    """Count the records before each partition's first younger one, where retention stops."""
+    cutoff_ms = max(time.time_ns() // 1_000_000 - age_ms, 0)
+    first_kept = known_offsets(admin, ranges, cutoff_ms, timeout_s=_REQUEST_TIMEOUT_S)
+    if first_kept.keys() != ranges.keys():
+        return None
+    expired = {}
+    for partition, offsets in ranges.items():
+        stop = offsets.stop if first_kept[partition] < 0 else min(first_kept[partition], offsets.stop)
+        expired[partition] = range(offsets.start, stop)
+    return sum(topics.count_ranges(target, admin, expired).values())
+
+
+def _read_sizes(
+    target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
+) -> list[LogSize] | None:
+    if not is_permitted_on_cluster(admin, "DESCRIBE"):
+        return None
+    logs = []
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        for leader, numbers_by_topic in protocol.by_leader(ranges).items():
+            sizes = topics.local_sizes(protocol, leader, numbers_by_topic, _REQUEST_TIMEOUT_S)
+            tiers = topics.tier_offsets(protocol, dict.fromkeys(sizes, leader))
+            for partition in sizes.keys() & ranges.keys():
+                offsets = ranges[partition]
+                local_start = tiers.get(partition, topics.TierOffsets()).volume_start or offsets.start
+                logs.append(LogSize(len(offsets), offsets.stop - local_start, sizes[partition]))
+    return logs if len(logs) == len(ranges) else None
+
+
+def read_group_offsets(target: Target, topic_names: Collection[str]) -> GroupOffsets:
+    """Return the offsets that consumer groups have committed in these topics, as far as the user may see them."""
+    try:
+        admin = replace(target, connect_timeout_s=_REQUEST_TIMEOUT_S).admin()
+        listings, errors = groups.list_groups(admin)
+        names = sorted(name for name, listing in listings.items() if name and listing.is_consuming)
+        committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
+    except click.ClickException:
+        return GroupOffsets({}, is_complete=False)
+    by_group = {}
+    for group, offsets in committed.items():
+        if selected := {
+            partition: offset for partition, offset in offsets.items() if partition[0] in topic_names
+        }:
+            by_group[group] = selected
+    return GroupOffsets(by_group, is_complete=not errors and len(committed) == len(names))

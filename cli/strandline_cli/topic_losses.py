@@ -1,0 +1,101 @@
+"""Decides which records a change of a topic puts at risk, and how many. Pure.
+
+A `TopicChange` has *hazards*: the ways in which it deletes records or separates a key from its history.
+`client.admin.loss_counts` reads what the brokers hold, and `commands.loss_warnings` prints the resulting `Loss` values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+
+class Cause(Enum):
+    """Why records are at risk."""
+
+    DELETION = auto()
+    AGE = auto()
+    SIZE = auto()
+    COMPACTION = auto()
+    MOVED_KEYS = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class TopicChange:
+    """A topic's settings before and after a change, in canonical spelling. An unset key has Kafka's default."""
+
+    topic: str
+    before: Mapping[str, str]
+    after: Mapping[str, str]
+    adds_partitions: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Hazard:
+    """One way in which a change affects the existing records of a topic."""
+
+    topic: str
+    cause: Cause
+    limit: int = 0
+    """The new retention.ms for AGE, and the new retention.bytes for SIZE."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """A hazard with its numbers of records. None means that a number is unknown."""
+
+    hazard: Hazard
+    total: int | None = None
+    affected: int | None = None
+    is_partial: bool = False
+    """Whether only some records were examined, so that more may be affected."""
+
+    @property
+    def is_harmless(self) -> bool:
+        """Whether it is known that no existing record is affected."""
+        return self.affected == 0 and not self.is_partial
+
+
+@dataclass(frozen=True, slots=True)
+class LogSize:
+    """The size of a partition. Brokers report bytes only for the part on the leader's volume."""
+
+    offsets: int
+    local_offsets: int
+    local_bytes: int
+
+
+def hazards_of(change: TopicChange) -> list[Hazard]:
+    """Return the hazards that a change introduces."""
+    from strandline_cluster.topic_config import effective
+
+    before, after = effective(change.before), effective(change.after)
+    old_policy, new_policy = before["cleanup.policy"], after["cleanup.policy"]
+    hazards = []
+    for cause, setting in ((Cause.AGE, "retention.ms"), (Cause.SIZE, "retention.bytes")):
+        old_limit = int(before[setting]) if "delete" in old_policy else -1
+        new_limit = int(after[setting]) if "delete" in new_policy else -1
+        if new_limit >= 0 and (old_limit < 0 or new_limit < old_limit):
+            hazards.append(Hazard(change.topic, cause, new_limit))
+    if "compact" in new_policy and "compact" not in old_policy:
+        hazards.append(Hazard(change.topic, Cause.COMPACTION))
+    if "compact" in new_policy and change.adds_partitions:
+        hazards.append(Hazard(change.topic, Cause.MOVED_KEYS))
+    return hazards
+
+
+def count_compacted(keys: Sequence[bytes | None]) -> int:
+    """Count the records of one partition that have no key, or whose key occurs again."""
+    return len(keys) - len(set(keys) - {None})
+
+
+def estimate_excess(logs: Iterable[LogSize], limit_bytes: int) -> int | None:
+    """Estimate the offsets beyond a size limit from their average size. Return None if a log has no local records."""
+    excess = 0
+    for log in logs:
+        if log.local_offsets <= 0 or log.local_bytes <= 0:
+            return None
+        kept = limit_bytes * log.local_offsets // log.local_bytes
+        excess += max(log.offsets - kept, 0)
+    return excess
