@@ -6,7 +6,7 @@ A `TopicChange` has *hazards*: the ways in which it deletes records or separates
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -90,12 +90,14 @@ def count_compacted(keys: Sequence[bytes | None]) -> int:
     return len(keys) - len(set(keys) - {None})
 
 
-def estimate_excess(logs: Iterable[LogSize], limit_bytes: int) -> int | None:
-    """Estimate the offsets beyond a size limit from their average size. Return None if a log has no local records."""
+def estimate_excess(logs: Sequence[LogSize], limit_bytes: int) -> int | None:
+    """Estimate the offsets beyond a size limit from their average size. Return None if that is not possible."""
     excess = 0
     for log in logs:
         if log.local_offsets <= 0 or log.local_bytes <= 0:
             return None
         kept = limit_bytes * log.local_offsets // log.local_bytes
         excess += max(log.offsets - kept, 0)
-    return excess
+    # Records that are only in the bucket may be larger, so an estimate cannot rule out a loss.
+    has_unmeasured = any(log.local_offsets < log.offsets for log in logs)
+    return None if excess == 0 and has_unmeasured else excess

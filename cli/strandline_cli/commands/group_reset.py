@@ -219,7 +219,8 @@ def _group_to_reset(
         clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
         raise click.ClickException(
             f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
-            "or preview with --dry-run"
+            "or preview with --dry-run. A consumer that was killed or has a group.instance.id remains a member "
+            "until its session expires, after 45 s by default"
         )
     return group
 

@@ -9,29 +9,33 @@ import click
 
 from strandline_cli.client.admin.loss_counts import GroupOffsets, count_losses, read_group_offsets
 from strandline_cli.client.connection import Target
+from strandline_cli.progress_line import ProgressLine
 from strandline_cli.text import duration, warn
 from strandline_cli.topic_losses import Cause, Hazard, Loss, TopicChange, hazards_of
 from strandline_cluster.validation.quantity import size
 
 
-def preview_changes(target: Target, changes: Iterable[TopicChange]) -> list[Loss]:
-    """Print and return the records that changes of settings or partitions affect."""
-    losses = count_losses(target, [hazard for change in changes for hazard in hazards_of(change)])
+def _preview(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
+    progress = ProgressLine()
+    if hazards and progress.is_enabled:
+        progress.show("counting records")
+    losses = count_losses(target, hazards)
+    progress.clear()
     for loss in losses:
         warn(describe_loss(loss))
     return losses
 
 
+def preview_changes(target: Target, changes: Iterable[TopicChange]) -> list[Loss]:
+    """Print and return the records that changes of settings or partitions affect."""
+    return _preview(target, [hazard for change in changes for hazard in hazards_of(change)])
+
+
 def preview_deletion(target: Target, names: Sequence[str]) -> list[Loss]:
     """Print the records and group offsets that are deleted with topics, and return the former."""
-    losses = count_losses(target, [Hazard(name, Cause.DELETION) for name in names])
-    for loss in losses:
-        warn(describe_loss(loss))
-    # If no topic could be counted, the requests about groups would probably wait for their long timeouts.
-    if any(loss.total is not None for loss in losses):
+    losses = _preview(target, [Hazard(name, Cause.DELETION) for name in names])
+    if names:
         _print_offsets(read_group_offsets(target, names))
-    elif losses:
-        _print_offsets(GroupOffsets({}, is_complete=False))
     return losses
 
 

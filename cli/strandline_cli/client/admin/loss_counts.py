@@ -12,7 +12,7 @@ import click
 
 from strandline_cli.client.admin import groups, topics
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import Target, is_permitted_on_cluster, permitted_topics
+from strandline_cli.client.connection import Target, is_permitted_on_cluster, permitted_topics, result_of
 from strandline_cli.client.counting import sample_keys
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, count_compacted, estimate_excess
@@ -108,8 +108,9 @@ def read_group_offsets(target: Target, topic_names: Collection[str]) -> GroupOff
     """Return the offsets that consumer groups have committed in these topics, as far as the user may see them."""
     try:
         admin = replace(target, connect_timeout_s=_REQUEST_TIMEOUT_S).admin()
-        listings, errors = groups.list_groups(admin)
-        names = sorted(name for name, listing in listings.items() if name and listing.is_consuming)
+        # `groups.list_groups` would wait much longer for a stalled broker.
+        listed = result_of(admin.list_consumer_groups(request_timeout=_REQUEST_TIMEOUT_S))
+        names = sorted({listing.group_id for listing in listed.valid if listing.group_id})
         committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
     except click.ClickException:
         return GroupOffsets({}, is_complete=False)
@@ -119,4 +120,4 @@ def read_group_offsets(target: Target, topic_names: Collection[str]) -> GroupOff
             partition: offset for partition, offset in offsets.items() if partition[0] in topic_names
         }:
             by_group[group] = selected
-    return GroupOffsets(by_group, is_complete=not errors and len(committed) == len(names))
+    return GroupOffsets(by_group, is_complete=not listed.errors and len(committed) == len(names))

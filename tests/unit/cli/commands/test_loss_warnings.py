@@ -26,6 +26,7 @@ def test_only_limits_that_take_effect_are_hazards(before, after, causes):
 def test_a_size_limit_also_applies_to_records_that_are_only_in_the_bucket():
     assert estimate_excess([LogSize(1000, 100, 10_000), LogSize(5, 5, 500)], 20_000) == 800
     assert estimate_excess([LogSize(1000, 0, 0)], 20_000) is None
+    assert estimate_excess([LogSize(1000, 100, 100)], 20_000) is None
 
 
 @pytest.mark.parametrize(
