@@ -184,6 +184,10 @@ restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy 
 restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
 	$(BIN)/python -m tests.crash.point_run
 
+.PHONY: restore-as-of
+restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
+	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m tests.crash.as_of_run
+
 MB ?= 300
 .PHONY: tiering
 tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, every byte compared

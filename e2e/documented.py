@@ -16,7 +16,7 @@ from e2e.environment import ROOT, Environment
 
 PAGES = tuple(
     ROOT / "docs" / "guides" / f"{name}.md"
-    for name in ("install", "platforms", "upgrade", "backup", "storage-class")
+    for name in ("install", "platforms", "upgrade", "backup", "undo", "storage-class")
 )
 BLOCKS = (
     "install",

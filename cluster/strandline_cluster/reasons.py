@@ -282,6 +282,16 @@ class Reason(StrEnum):
         "Restore again with a newer spec.image, or upgrade and reset the share groups.",
         Effect.WARNING,
     )
+    AS_OF_NOT_APPLIED = (
+        "AsOfNotApplied",
+        "Remove spec.bootstrap.asOf, and restore into a new Cluster.",
+        Effect.WARNING,
+    )
+    RETENTION_HELD = (
+        "RetentionHeld",
+        "Correct the retention, or accept it with the annotation that the message names.",
+        Effect.NEEDS_ACTION,
+    )
     RECOVERY_HELD = (
         "RecoveryHeld",
         "Sync Git or correct the objects that the message names, then accept what remains.",

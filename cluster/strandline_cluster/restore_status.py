@@ -11,15 +11,28 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from strandline_cluster.bucket_spec import provider_of
+from strandline_cluster.validation.quantity import format_time, parse_time_ms
 
 ANNOTATION_RESTORE: Final = "strandline.io/restore"
 ANNOTATION_RESTORED_AT: Final = "strandline.io/restored-at"
 ANNOTATION_NEEDS_AUTHORIZATION: Final = "strandline.io/needs-authorization"
 """Set on the ClusterState by `tier restore`, which runs before the Cluster exists, if the source had authorization."""
+ANNOTATION_RESTORED_AS_OF: Final = "strandline.io/restored-as-of"
+"""Set on the ClusterState by `tier restore --as-of`, which writes no status."""
+ANNOTATION_ACCEPT_RETENTION: Final = "strandline.io/accept-retention"
+"""Set on a Topic or a Cluster by a user. It names the time of the restore, so a copy in Git approves no later one."""
 NEVER: Final = "Never"
 REQUIRED: Final = "Required"
 _SERVER_FIELDS: Final = ("provider", "account", "endpointUrl")
 _CONNECTION_FIELDS: Final = ("endpointUrl", "region", "pathStyle", "caBundle", "credentialsSecret")
+
+
+def canonical_time(text: str) -> str:
+    """Return an RFC 3339 time in UTC and whole seconds. Any other text is returned unchanged."""
+    try:
+        return format_time(parse_time_ms(text.upper()))
+    except (ValueError, OverflowError):
+        return text
 
 
 class RestorePhase(StrEnum):
@@ -75,6 +88,11 @@ class RestoreStatus(NamedTuple):
         """The id of the source cluster. It is set when the copy begins, and never changes."""
         return str(self.fields.get("sourceClusterId", ""))
 
+    @property
+    def as_of(self) -> str:
+        """The earlier time that is restored, if any. It is set together with `source_cluster_id`."""
+        return str(self.fields.get("asOf", ""))
+
 
 class BootstrapSpec(NamedTuple):
     """`Cluster.spec.bootstrap`. `source` has the shape of `spec.tiering`, with the inherited fields filled in."""
@@ -85,6 +103,9 @@ class BootstrapSpec(NamedTuple):
     skip_topics: frozenset[str]
     recovery_target: RecoveryTarget
     allows_gaps: bool
+    as_of: str
+    """The result of `canonical_time`, or an empty string for the present."""
+    replaces: str
 
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:
@@ -97,11 +118,16 @@ class BootstrapSpec(NamedTuple):
             is_same_server = all(source.get(name) in (None, server.get(name)) for name in _SERVER_FIELDS)
             inherited = ("provider", "account", "bucket", *(_CONNECTION_FIELDS if is_same_server else ()))
             source = {**{name: tiering[name] for name in inherited if name in tiering}, **source}
+        as_of = canonical_time(given.get("asOf", ""))
         return cls(
             given.get("fromBucket", NEVER),
             given.get("clusterId", "").lower(),
             source,
             frozenset(given.get("skipTopics") or ()),
-            RecoveryTarget(given.get("recoveryTarget", RecoveryTarget.NEWEST)),
+            RecoveryTarget(
+                given.get("recoveryTarget", RecoveryTarget.POINT if as_of else RecoveryTarget.NEWEST)
+            ),
             given.get("allowGaps", False),
+            as_of,
+            given.get("replaces", "").lower(),
         )

@@ -107,7 +107,7 @@ def word_count(bootstrap: str, directory: Path) -> JavaProgram:
     return JavaProgram(directory, "WordCount", settings, "lines", "counts")
 
 
-def _read(bootstrap: str, topic: str) -> list:
+def read_topic(bootstrap: str, topic: str) -> list:
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:
@@ -121,7 +121,7 @@ def _read(bootstrap: str, topic: str) -> list:
 
 def check_transfers(bootstrap: str, promised: set[int]) -> tuple[int, list[str]]:
     """Return the number of transfers in a cluster whose bank is not running, and what is wrong with them."""
-    requests, debits, credits = (_read(bootstrap, topic) for topic in TOPICS[:3])  # noqa: A001 - the topic's name
+    requests, debits, credits = (read_topic(bootstrap, topic) for topic in TOPICS[:3])  # noqa: A001 - the topic's name
     with contextlib.closing(committed_reader(bootstrap, GROUP)) as consumer:
         partitions = [TopicPartition("requests", index) for index in range(PARTITIONS)]
         offsets = {found.partition: found.offset for found in consumer.committed(partitions, TIMEOUT_S)}
@@ -145,7 +145,9 @@ def check_transfers(bootstrap: str, promised: set[int]) -> tuple[int, list[str]]
 
 def check_word_counts(bootstrap: str, program: JavaProgram) -> tuple[int, list[str]]:
     """Let the running application count all lines. Return the number of words, and what is wrong with their counts."""
-    written = Counter(word for line in _read(bootstrap, "lines") for word in line.value().decode().split())
+    written = Counter(
+        word for line in read_topic(bootstrap, "lines") for word in line.value().decode().split()
+    )
     deadline = time.monotonic() + TIMEOUT_S
     while len(read_all(bootstrap, "counts", PARTITIONS)) < written.total() and time.monotonic() < deadline:
         program.run_for(1.0)

@@ -46,7 +46,13 @@ def say(text: str) -> None:
     print(text, flush=True)  # noqa: T201 - the result of the run
 
 
-def cluster_in(directory: Path, bucket: Path, interval_s: int, brokers: int = BROKERS) -> DevCluster:
+def cluster_in(
+    directory: Path,
+    bucket: Path | str,
+    interval_s: int,
+    brokers: int = BROKERS,
+    more_options: Sequence[str] = (),
+) -> DevCluster:
     """Return a cluster that also uploads between its points, so that the two recovery targets differ."""
     settings = (
         f"tiering_restore_point_interval_ms={interval_s * 1000}",
@@ -56,7 +62,7 @@ def cluster_in(directory: Path, bucket: Path, interval_s: int, brokers: int = BR
         "log.cleaner.backoff.ms=1000",
     )
     options = [word for setting in settings for word in ("--config", setting)]
-    return DevCluster(directory, brokers=brokers, options=(*options, "--bucket", str(bucket)))
+    return DevCluster(directory, brokers=brokers, options=(*options, "--bucket", str(bucket), *more_options))
 
 
 def lose(cluster: DevCluster, journal: Path, after_s: float) -> Loss:

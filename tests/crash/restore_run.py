@@ -166,7 +166,7 @@ async def _is_in_bucket(
     return found == set(groups) and all(ends.get(number, 0) >= end for number, end in enough.items())
 
 
-def restore(bucket: Path, data_dir: Path, source: UUID, *more: str) -> dict[str, Any]:
+def restore(bucket: Path | str, data_dir: Path, source: UUID, *more: str) -> dict[str, Any]:
     """Run `strandline tier restore` as a person does; return its report. Raises RuntimeError."""
     command = [
         str(Path(sys.executable).with_name("strandline")), "tier", "restore",

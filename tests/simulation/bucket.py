@@ -17,7 +17,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from tests.harness.doubles.faulty_store import FaultyStore, Kind, RandomFaults
+from tests.harness.doubles.versioned_store import VersionedStore
 from tests.simulation.loop import VirtualLoop, current_process
+from tests.simulation.seams import EPOCH_MS
 
 from strandline_tiered.keys import (
     ClaimName,
@@ -89,6 +91,8 @@ class Bucket:
         self.journal = journal
         self.objects: dict[str, bytes] = {}
         """The objects as they were written. The checks read these."""
+        self.emptied = VersionedStore()
+        """A store without current objects, whose history has every write and deletion of this bucket."""
         self.damaged: dict[str, bytes | None] = {}
         """What brokers get instead of some objects: other bytes, or None for an object that has vanished."""
         self.before_read: Callable[[], None] = lambda: None
@@ -144,12 +148,16 @@ class Bucket:
         if self._written.setdefault(key, data) != data:
             self.journal.violation("overwritten", f"{short(key)} with other content")
         self.objects[key] = data
+        self._keep_version(key, data)
         self.damaged.pop(key, None)
         if data and (kind := kind_of("put", key)) in self.corrupting:
             self.corrupting.remove(kind)
             self.journal.count("uploads corrupted")
             self.flip_bit(key)
         self._tell(key, lambda parsed: self.on_stored and self.on_stored(parsed, data))
+
+    def _keep_version(self, key: str, data: bytes | None) -> None:
+        self.emptied.history.record(key, data, EPOCH_MS + int(self.loop.time() * 1000))
 
     def flip_bit(self, key: str) -> None:
         """Damage an object."""
@@ -176,6 +184,7 @@ class Bucket:
     def delete(self, keys: Sequence[str]) -> None:
         """Delete the objects that exist."""
         for key in keys:
+            self._keep_version(key, None)
             self.damaged.pop(key, None)
             if self.objects.pop(key, None) is not None:
                 self._tell(key, lambda parsed: self.on_deleted and self.on_deleted(parsed))

@@ -33,8 +33,8 @@ TUTORIALS = (
     "docs/guides/tiering.md",
     *SECURITY_GUIDES,
 )
-# tests/foreign runs the commands of these pages, which need a second cluster.
-FOREIGN = ("docs/guides/migration.md",)
+# tests/foreign and e2e/ run the commands of these pages, which need a second cluster.
+FOREIGN = ("docs/guides/migration.md", "docs/guides/undo.md")
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
 
 # The beginning of a command, and why it cannot run here.

@@ -255,6 +255,17 @@ class ParsedKey(NamedTuple):
     name: Name | TopicManifestName
 
 
+def root_prefix(cluster_id: UUID) -> str:
+    """Return the prefix of everything that a cluster stores."""
+    return f"{cluster_id}/"
+
+
+def series_of(key: str) -> str | None:
+    """Return the directory of an object that the next higher one replaces, or None for any other object."""
+    is_replaced = key.endswith((".cluster", ".point", ".topic", ".manifest", ".offsets"))
+    return key.rpartition("/")[0] if is_replaced else None
+
+
 def cluster_prefix(cluster_id: UUID) -> str:
     """Return the prefix of the keys of a cluster's topics."""
     return f"{cluster_id}/topics/"

@@ -37,6 +37,12 @@ class StoredCluster:
         """Whether its Cluster was deleted with `deletionPolicy: Delete`."""
         return self.record is not None and self.record.deleted_at_ms is not None
 
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it only brings back some topics beside a cluster of the same name, which it must never replace."""
+        lineage = self.record.lineage if self.record is not None else None
+        return lineage is not None and not lineage.supersedes
+
 
 class AmbiguousPredecessorError(Exception):
     """Only a user can choose among `candidates`."""
@@ -53,7 +59,7 @@ def predecessor(
 
     With `any_name`, clusters of all names are candidates if none has this name.
     """
-    complete = [cluster for cluster in clusters if cluster.is_complete]
+    complete = [cluster for cluster in clusters if cluster.is_complete and not cluster.is_temporary]
     family = _family(complete, identity)
     if any_name and all(cluster.identity != identity for cluster in complete):
         family = complete
@@ -75,6 +81,31 @@ def superseded_by_restore(
         {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete} - {source}
     )
     return (source, *others)[:MAX_SUPERSEDED]
+
+
+def successors(
+    clusters: Sequence[StoredCluster], source: UUID, identity: tuple[str, str] | None
+) -> list[StoredCluster]:
+    """Return the complete clusters of this name that have replaced `source`, directly or through each other."""
+    remaining = {
+        cluster.cluster_id: (cluster, cluster.record.lineage.supersedes)
+        for cluster in clusters
+        if cluster.is_complete and cluster.identity == identity and cluster.record and cluster.record.lineage
+    }
+    line, unvisited = [], [source]
+    while unvisited:
+        former = unvisited.pop()
+        for cluster, superseded in list(remaining.values()):
+            if former in superseded:
+                del remaining[cluster.cluster_id]
+                line.append(cluster)
+                unvisited.append(cluster.cluster_id)
+    return line
+
+
+def last_seen(clusters: Sequence[StoredCluster]) -> StoredCluster:
+    """Return the cluster with the most recent record."""
+    return max(clusters, key=lambda cluster: cluster.record.written_at_ms if cluster.record else 0)
 
 
 def access_origin(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> StoredCluster | None:

@@ -8,9 +8,18 @@ from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import CountingStore, RequestCounts
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.encryption import Encryption
+from strandline_tiered.history import History
 from strandline_tiered.long_keys import LongKeyStore
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
+
+
+class _StoreWithHistory(RetryingStore):
+    """See `HasHistory`."""
+
+    def __init__(self, store: ObjectStore, policy: RetryPolicy | None, history: History) -> None:
+        super().__init__(store, policy)
+        self.history = history
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +52,11 @@ def open_bucket(
     """
     store: ObjectStore
     part_bytes = None
+    history = None
     if bucket.startswith("s3://"):
         # Imported lazily, because brokers without S3 should not pay for these modules.
         from strandline_tiered.s3_client import S3Config
+        from strandline_tiered.s3_history import S3History
         from strandline_tiered.s3_store import S3Store
 
         config = S3Config.of_url(
@@ -56,7 +67,8 @@ def open_bucket(
             ca_file=ca_file,
             credentials_directory=credentials_directory,
         )
-        store = LongKeyStore(S3Store(config, encryption))
+        s3 = S3Store(config, encryption)
+        store, history = LongKeyStore(s3), S3History(s3, config, retries)
         part_bytes = config.part_bytes
     elif is_bucket_url(bucket):
         from strandline_tiered.cloud_client import CloudConfig
@@ -70,4 +82,5 @@ def open_bucket(
     else:
         store = DirectoryStore(bucket)
     counting = CountingStore(store, part_bytes=part_bytes)
-    return OpenBucket(RetryingStore(counting, retries), counting.counts, bucket, part_bytes)
+    retrying = _StoreWithHistory(counting, retries, history) if history else RetryingStore(counting, retries)
+    return OpenBucket(retrying, counting.counts, bucket, part_bytes)

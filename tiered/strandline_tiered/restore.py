@@ -203,10 +203,11 @@ class BucketRestore:
         at_once: int = COPIES_AT_ONCE,
         changed: Callable[[Progress], None] = lambda _: None,
         source: ObjectStore | None = None,
+        is_same_bucket: bool = False,
     ) -> None:
-        """`source` is the old cluster's bucket, if it is not `store`."""
+        """`source` is the old cluster's bucket, if it is not `store`. See `SegmentCopier` for `is_same_bucket`."""
         self._store = store
-        self._copier = SegmentCopier(store, log_check, source)
+        self._copier = SegmentCopier(store, log_check, source, is_same_bucket=is_same_bucket)
         self._at_once = at_once
         self._objects = asyncio.Semaphore(at_once)
         self._changed = changed
@@ -320,12 +321,18 @@ class SegmentCopier:
     """Copies segments within `store`, or into it from `source`. With `log_check`, it verifies each copy in full."""
 
     def __init__(
-        self, store: ObjectStore, log_check: MakeLogCheck | None = None, source: ObjectStore | None = None
+        self,
+        store: ObjectStore,
+        log_check: MakeLogCheck | None = None,
+        source: ObjectStore | None = None,
+        *,
+        is_same_bucket: bool = False,
     ) -> None:
+        """`is_same_bucket` means that `source` is a view of `store`, so that its server can copy between them."""
         self._store = store
         self._source = store if source is None else source
         self._log_check = log_check
-        self._server_copies = source is None
+        self._server_copies = source is None or is_same_bucket
         self._spool = Spool()
 
     async def copy(
@@ -344,7 +351,7 @@ class SegmentCopier:
             await self._derive(derivation, source, target)
         elif self._server_copies:
             try:
-                await self._store.copy(ObjectInfo(source, entry.object_bytes), target)
+                await self._source.copy(ObjectInfo(source, entry.object_bytes), target)
             except Rejected as rejected:
                 if rejected.reason not in _CANNOT_COPY:
                     raise

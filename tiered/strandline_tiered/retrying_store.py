@@ -96,16 +96,16 @@ class RetryingStore:
                 unknown = True
                 raise
 
-        return await self._retry(f"put {key}", attempt, source.size)
+        return await self.retry(f"put {key}", attempt, source.size)
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""
         size = WHOLE_BYTES if end is None else end - start
-        return await self._retry(f"get {key}", lambda: self._store.get(key, start, end), max(0, size))
+        return await self.retry(f"get {key}", lambda: self._store.get(key, start, end), max(0, size))
 
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`."""
-        return await self._retry(f"head {key}", lambda: self._store.head(key))
+        return await self.retry(f"head {key}", lambda: self._store.head(key))
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`. A retry resumes after the last yielded key, and each key resets the deadline."""
@@ -122,7 +122,7 @@ class RetryingStore:
                 raise
 
         try:
-            while (info := await self._retry(f"list {prefix}", advance)) is not None:
+            while (info := await self.retry(f"list {prefix}", advance)) is not None:
                 after = info.key
                 yield info
         finally:
@@ -131,11 +131,11 @@ class RetryingStore:
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`."""
-        await self._retry(f"copy to {key}", lambda: self._store.copy(source, key), source.size)
+        await self.retry(f"copy to {key}", lambda: self._store.copy(source, key), source.size)
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
-        await self._retry("delete", lambda: self._store.delete(keys))
+        await self.retry("delete", lambda: self._store.delete(keys))
 
     async def close(self) -> None:
         """See `ObjectStore.close`."""
@@ -162,7 +162,8 @@ class RetryingStore:
             return False
         return True
 
-    async def _retry(self, what: str, attempt: Callable[[], Awaitable[T]], size: int = 0) -> T:
+    async def retry(self, what: str, attempt: Callable[[], Awaitable[T]], size: int = 0) -> T:
+        """Repeat a request that transfers `size` bytes until it succeeds or its deadline passes."""
         loop = asyncio.get_running_loop()
         allowance = self._policy.allowance_s(size)
         deadline = loop.time() + self._policy.deadline_s + allowance

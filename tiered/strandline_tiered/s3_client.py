@@ -49,7 +49,7 @@ MAX_PARTS = 10_000
 MAX_SERVER_MESSAGE_CHARS = 200
 """Maximum number of characters quoted from a server's error message."""
 # S3 error codes, grouped by the exception that they map to.
-_MISSING = {"NoSuchKey", "404", "NotFound"}
+_MISSING = {"NoSuchKey", "NoSuchVersion", "404", "NotFound"}
 _EXISTS = {"PreconditionFailed", "412"}
 _KEYS = {"KeyTooLongError", "InvalidURI", "InvalidObjectName", "XMinioInvalidObjectName"}
 _DAMAGED = {"BadDigest", "IncompleteBody", "XAmzContentSHA256Mismatch", "XAmzContentChecksumMismatch"}

@@ -97,32 +97,33 @@ class S3Store:
         return bool(self._uploader.crc_verified)
 
     async def _put(self, key: str, source: Source, *, if_absent: bool) -> None:
-        async with self._request("put", key) as client:
+        async with self.request("put", key) as client:
             await self._uploader.put(client, self._full(key), source, if_absent=if_absent)
 
-    async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
-        """See `ObjectStore.get`."""
+    async def get(self, key: str, start: int = 0, end: int | None = None, *, version_id: str = "") -> bytes:
+        """See `ObjectStore.get`. Without `version_id`, it reads the current version."""
+        version = {"VersionId": version_id} if version_id else {}
         if end is not None and end <= start:
             await self.head(key)
             return b""
         if start or end is not None:
             return await self._get(
-                key, start, end, {"Range": f"bytes={start}-{'' if end is None else end - 1}"}
+                key, start, end, {"Range": f"bytes={start}-{'' if end is None else end - 1}", **version}
             )
         if not self._checksum_reads or self._uploader.crc_verified is False:
-            return await self._get(key, 0, None, {})
+            return await self._get(key, 0, None, version)
         try:
-            return await self._get(key, 0, None, {"ChecksumMode": "ENABLED"})
+            return await self._get(key, 0, None, {"ChecksumMode": "ENABLED", **version})
         except Rejected as rejected:
             if rejected.reason not in UNKNOWN_HEADER:
                 raise
-        data = await self._get(key, 0, None, {})
+        data = await self._get(key, 0, None, version)
         self._checksum_reads = self._uploader.crc_verified is True
         return data
 
     async def _get(self, key: str, start: int, end: int | None, headers: dict[str, str]) -> bytes:
         whole = start == 0 and end is None
-        async with self._request("get", key) as client:
+        async with self.request("get", key) as client:
             try:
                 response = await client.get_object(Bucket=self._config.bucket, Key=self._full(key), **headers)
             except client.exceptions.ClientError as error:
@@ -137,7 +138,7 @@ class S3Store:
 
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`. A HEAD response does not distinguish a missing bucket from a missing object."""
-        async with self._request("head", key) as client:
+        async with self.request("head", key) as client:
             response = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
             modified = response.get("LastModified")
             modified_ms = int(modified.timestamp() * 1000) if modified else None
@@ -147,7 +148,7 @@ class S3Store:
         """See `ObjectStore.list`."""
         params: dict[str, Any] = {"StartAfter": self._prefix + after} if after else {}
         while True:
-            async with self._request("list", prefix) as client:
+            async with self.request("list", prefix) as client:
                 page = await client.list_objects_v2(
                     Bucket=self._config.bucket, Prefix=self._prefix + prefix, MaxKeys=MAX_BATCH, **params
                 )
@@ -163,10 +164,10 @@ class S3Store:
                 raise CorruptResponse(f"list {prefix}: a truncated listing has no new continuation token")
             params = {"ContinuationToken": token}
 
-    async def copy(self, source: ObjectInfo, key: str) -> None:
+    async def copy(self, source: ObjectInfo, key: str, *, version_id: str = "") -> None:
         """See `ObjectStore.copy`. A large object is copied in parts to avoid the read timeout."""
         check_key(key)
-        async with self._request("copy", source.key) as client:
+        async with self.request("copy", source.key) as client:
             await copy_object(
                 client,
                 self._config,
@@ -174,6 +175,7 @@ class S3Store:
                 source.size,
                 self._full(key),
                 self._encryption_params,
+                version_id,
             )
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -196,7 +198,7 @@ class S3Store:
 
     async def _delete_batch(self, keys: Sequence[str]) -> None:
         what = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
-        async with self._request("delete", what) as client:
+        async with self.request("delete", what) as client:
             response = await client.delete_objects(
                 Bucket=self._config.bucket,
                 Delete={"Objects": [{"Key": self._full(key)} for key in keys], "Quiet": True},
@@ -215,7 +217,7 @@ class S3Store:
         async def worker() -> None:
             for key in waiting:
                 with contextlib.suppress(NoSuchObject):
-                    async with self._request("delete", key) as client:
+                    async with self.request("delete", key) as client:
                         await client.delete_object(Bucket=self._config.bucket, Key=self._full(key))
 
         await run_workers(min(SINGLE_DELETES, len(keys)), worker)
@@ -224,7 +226,7 @@ class S3Store:
         return self._prefix + key
 
     @contextlib.asynccontextmanager
-    async def _request(self, operation: str, key: str) -> AsyncIterator[S3Client]:
+    async def request(self, operation: str, key: str) -> AsyncIterator[S3Client]:
         """Provide the client for one operation and translate its errors."""
         try:
             async with self._client.use() as client:
@@ -468,10 +470,18 @@ async def abort_upload(client: S3Client, key: str, params: dict[str, Any]) -> No
 
 
 async def copy_object(
-    client: S3Client, config: S3Config, source: str, size: int, target: str, encryption_params: dict[str, str]
+    client: S3Client,
+    config: S3Config,
+    source: str,
+    size: int,
+    target: str,
+    encryption_params: dict[str, str],
+    version_id: str,
 ) -> None:
     """Copy between two full keys. Raises the errors of `ObjectStore.copy` and untranslated client errors."""
     origin = {"Bucket": config.bucket, "Key": source}
+    if version_id:
+        origin["VersionId"] = version_id
     params: dict[str, Any] = {"Bucket": config.bucket, "Key": target}
     part_bytes = config.part_bytes_for(size)
     if size <= part_bytes:

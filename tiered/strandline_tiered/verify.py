@@ -122,7 +122,8 @@ class Verifier:
         else:
             await self._check_partition(listing)
 
-    def _record(self, finding: Finding) -> None:
+    def record(self, finding: Finding) -> None:
+        """Count and report a finding."""
         self.totals.damaged += finding.is_damage
         self._report(finding)
 
@@ -139,7 +140,7 @@ class Verifier:
             try:
                 point = await load_newest_point(self._store, cluster_id)
             except FormatError as error:
-                self._record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
+                self.record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
                 return None
             # The objects of a point are deleted once a higher one is stored, so findings need a second look.
             if point is None or point.name == checked:
@@ -150,7 +151,7 @@ class Verifier:
         else:
             findings = []
         for finding in sorted(findings):
-            self._record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
+            self.record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
         return checked
 
     async def _findings_of_point(self, cluster_id: UUID, point: Point) -> list[Finding]:
@@ -196,21 +197,21 @@ class Verifier:
         name = listing.manifest
         if name is None:
             meaning = "no topic manifest yet: a restore would not know the topic's configuration"
-            self._record(Finding(listing.keys.prefix, meaning, is_damage=False))
+            self.record(Finding(listing.keys.prefix, meaning, is_damage=False))
             return
         key = listing.keys.key(name)
         try:
             manifest = await read_topic_manifest(self._store, listing.keys, name)
         except FormatError as error:
-            self._record(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
+            self.record(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
             return
         except NoSuchObject:
             return  # a newer one has replaced it since it was listed
         if manifest.deleted_at_ms is not None:
-            self._record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
+            self.record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
         elif listing.partitions and max(listing.partitions) >= manifest.partitions:
             meaning = f"the partition count is {manifest.partitions}, but partition {max(listing.partitions)} has objects"
-            self._record(Finding(key, meaning, is_damage=False))
+            self.record(Finding(key, meaning, is_damage=False))
 
     # -- partitions ----------------------------------------------------------------------------------------------------
 
@@ -230,7 +231,7 @@ class Verifier:
         self.totals.pages += result.pages
         self.totals.segments += result.segments
         for finding in result.findings:
-            self._record(finding)
+            self.record(finding)
         await self._check_offsets(listing)
         if not any(finding.is_damage for finding in result.findings):
             self._report_unreferenced(listing, result.referenced)
@@ -309,7 +310,7 @@ class Verifier:
                 await read_offsets(self._store, listing.keys, name)
             except FormatError as error:
                 meaning = f"damaged snapshot of group offsets{'' if is_newest else ', superseded'}: {error}"
-                self._record(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
+                self.record(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
             except NoSuchObject:
                 continue  # newer ones replace older ones
             else:
@@ -320,7 +321,7 @@ class Verifier:
             if isinstance(name, SegmentName | PageName) and name not in referenced:
                 self.totals.unreferenced += 1
                 meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or waiting for deletion"
-                self._record(Finding(listing.keys.key(name), meaning, is_damage=False))
+                self.record(Finding(listing.keys.key(name), meaning, is_damage=False))
 
 
 READ_BYTES = 4 << 20

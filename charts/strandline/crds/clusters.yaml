@@ -1122,10 +1122,25 @@ spec:
                       type: string
                       pattern: ^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$
                       maxLength: 36
+                    asOf:
+                      description: >-
+                        Restore the cluster as the bucket had it at this time, such as "2026-12-27T13:55:00Z". It needs
+                        fromBucket and an S3 bucket with versioning. Remove it after the restore.
+                      type: string
+                      format: date-time
+                      pattern: ^\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)$
+                      maxLength: 40
+                    replaces:
+                      description: >-
+                        Id of a cluster that has already replaced the source. It confirms that asOf leaves out that
+                        cluster's records.
+                      type: string
+                      pattern: ^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$
+                      maxLength: 36
                     recoveryTarget:
                       description: >-
                         Point returns to the source's last restore point, where every transaction is whole. Newest, the
-                        default, restores everything that was uploaded, which may split transactions.
+                        default without asOf, restores everything that was uploaded, which may split transactions.
                       type: string
                       enum: [Point, Newest]
                     allowGaps:
@@ -2207,6 +2222,10 @@ spec:
                     sourceClusterId:
                       description: Id of the cluster that is restored.
                       type: string
+                    asOf:
+                      description: The earlier time that is restored, from spec.bootstrap.asOf.
+                      type: string
+                      format: date-time
                     attempt:
                       description: Number of times that the copy has begun or resumed.
                       type: integer

@@ -11,6 +11,7 @@ from uuid import UUID
 import click
 
 from strandline_cli.commands import tier_flush, tier_restore
+from strandline_cli.commands.tier_as_of import as_of_option, history_findings, opened_as_of
 from strandline_cli.commands.tier_bootstrap import bootstrap
 from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
 from strandline_cli.commands.words import Commands
@@ -66,10 +67,16 @@ tier.add_command(bootstrap)
 @bucket_options
 @_cluster_option
 @_topic_option
+@as_of_option
 @output_option
 @_json_option
 def list_bucket(
-    choice: BucketChoice, cluster_id: UUID | None, topic: str | None, output: str, as_json: bool
+    choice: BucketChoice,
+    cluster_id: UUID | None,
+    topic: str | None,
+    as_of_ms: int | None,
+    output: str,
+    as_json: bool,
 ) -> None:
     """List clusters, topics and partitions: offsets, segments, bytes, times, manifests, claims."""
     from strandline_cli.restore.source import describe
@@ -77,7 +84,8 @@ def list_bucket(
     from strandline_tiered.inspection import read_overview
 
     async def read() -> tuple[list[TopicOverview], list[StoredCluster]]:
-        async with opened(choice) as store:
+        async with opened_as_of(choice, as_of_ms, cluster_id) as view:
+            store = view.store
             topics = await read_overview(store, cluster_id=cluster_id, topic=topic)
             ids = sorted({one.keys.cluster_id for one in topics})
             return topics, [await read_stored_cluster(store, one) for one in ids]
@@ -98,16 +106,24 @@ def list_bucket(
 @bucket_options
 @_cluster_option
 @_topic_option
+@as_of_option
 @click.option("--deep", is_flag=True, help="Read every segment; check every block and every batch.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON lines: the findings, then the totals.")
 def verify(
-    choice: BucketChoice, cluster_id: UUID | None, topic: str | None, deep: bool, as_json: bool
+    choice: BucketChoice,
+    cluster_id: UUID | None,
+    topic: str | None,
+    as_of_ms: int | None,
+    deep: bool,
+    as_json: bool,
 ) -> None:
     """Check that all objects that manifests refer to exist and are intact. Exits with 1 if any is damaged.
 
     Every manifest, page, topic manifest, snapshot of group offsets and restore point is read. For segments, only the size
     and footer are checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders
     upload segments before publishing them. It is safe to run this while brokers are running.
+
+    With --as-of, each cluster must also have a restore point and a cluster record of that time.
     """
     from strandline_broker.tiering.batch_check import BatchCheck
     from strandline_tiered.verify import Verifier
@@ -119,8 +135,10 @@ def verify(
             click.echo(f"{'DAMAGE' if finding.is_damage else 'note'} {finding.key}: {finding.meaning}")
 
     async def run() -> Totals:
-        async with opened(choice) as store:
-            verifier = Verifier(store, report, log_check=BatchCheck if deep else None)
+        async with opened_as_of(choice, as_of_ms, cluster_id) as view:
+            verifier = Verifier(view.store, report, log_check=BatchCheck if deep else None)
+            async for finding in history_findings(view, topic):
+                verifier.record(finding)
             return await verifier.run(cluster_id=cluster_id, topic=topic)
 
     totals = asyncio.run(run())
@@ -200,12 +218,12 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     type=click.IntRange(1, 10_000),
     help="Size of the new cluster, which also caps replication factors. Default: the Cluster's size, or at least 3.",
 )
+@as_of_option
 @click.option(
     "--recovery-target",
     type=click.Choice(["point", "newest"], case_sensitive=False),
-    default="newest",
-    show_default=True,
-    help="point returns to the last restore point, where transactions are whole. newest restores all uploads.",
+    help="point returns to the last restore point, where transactions are whole. newest restores all uploads. "
+    "Default: newest, or point with --as-of.",
 )
 @click.option(
     "--allow-gaps",
@@ -224,7 +242,8 @@ def restore(
     left_out: tuple[str, ...],
     include_deleted: bool,
     brokers: int | None,
-    recovery_target: str,
+    as_of_ms: int | None,
+    recovery_target: str | None,
     allow_gaps: bool,
     deep: bool,
     dry_run: bool,
@@ -235,6 +254,8 @@ def restore(
     Stop the old cluster first. The new cluster must be empty and never started. It gets a new id, and objects are copied
     to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
     cluster with the same bucket. Each partition continues after its last restored record.
+
+    With --as-of and --topic, the old cluster may keep running. The new one is a temporary cluster that never replaces it.
     """
     from strandline_cluster.restore_status import RecoveryTarget
     from strandline_tiered.restore_plan import Choice
@@ -242,6 +263,7 @@ def restore(
     in_kubernetes = namespace is not None or cluster_name is not None
     if in_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
+    recovery_target = recovery_target or ("newest" if as_of_ms is None else "point")
     options = tier_restore.RestoreOptions(
         source,
         Choice(frozenset(topics), frozenset(left_out), include_deleted),
@@ -250,6 +272,7 @@ def restore(
         deep,
         RecoveryTarget(recovery_target.capitalize()),
         allow_gaps,
+        as_of_ms,
     )
 
     def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:

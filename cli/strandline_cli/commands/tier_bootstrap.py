@@ -21,6 +21,9 @@ from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, en
 @click.option("--cluster-name", required=True, metavar="NAME", help="The Cluster, in the pod's namespace.")
 @click.option("--source-credentials-directory", metavar="DIR", help="Credentials for spec.bootstrap.source.")
 @click.option("--source-ca-file", metavar="FILE", help="CA certificates for spec.bootstrap.source.")
+@click.option(
+    "--as-of", expose_value=False, help="Only stops an image that would ignore spec.bootstrap.asOf."
+)
 def bootstrap(
     choice: BucketChoice,
     cluster_name: str,

@@ -23,11 +23,12 @@ import click
 from strandline_cli.commands.tier_bucket import BucketChoice, opened
 from strandline_cli.dev.bucket import record_bucket
 from strandline_cli.output import plural
+from strandline_cli.restore.as_of import Past
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import Report
-from strandline_cli.restore.source import StalledError, UnusableObjectsError, find_by_id, source_of
+from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError, find_by_id, source_of
 from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_cli.store.stored_cluster import read_world
@@ -43,10 +44,10 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.patches import annotate_state
-from strandline_cluster.restore_status import RecoveryTarget
+from strandline_cluster.restore_status import ANNOTATION_RESTORED_AS_OF, RecoveryTarget
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import ClusterStore, StoreError
-from strandline_cluster.validation.quantity import size
+from strandline_cluster.validation.quantity import format_time, size
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.world import World
 from strandline_tiered.cluster_catalog import next_attempt, read_clusters
@@ -70,6 +71,12 @@ class RestoreOptions:
     deep: bool
     target: RecoveryTarget = RecoveryTarget.NEWEST
     allows_gaps: bool = False
+    as_of_ms: int | None = None
+
+    @property
+    def as_of(self) -> str:
+        """The earlier time in RFC 3339, or an empty string for the present."""
+        return "" if self.as_of_ms is None else format_time(self.as_of_ms)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +139,8 @@ async def restore(
         raise click.ClickException(f"{error}; stop cluster {options.source}, and {_AGAIN}") from error
     except SourceFailed as error:
         raise click.ClickException(f"the temporary directory cannot be used: {error}; {_AGAIN}") from error
-    what = f"cluster {options.source} into {destination.where}"
+    as_of = f" as of {options.as_of}" if options.as_of else ""
+    what = f"cluster {options.source}{as_of} into {destination.where}"
     return (
         f"restored {what}, which is cluster {report.copy.target_id}"
         if report.is_done
@@ -146,9 +154,8 @@ async def _restore(
 ) -> Report:
     store, name = destination.store, destination.cluster
     world = await read_world(store, name)
-    await _check_unused(destination, world, options.source)
-    clusters = await read_clusters(bucket)
-    source = source_of(bucket, find_by_id(clusters, str(options.source)), clusters)
+    await _check_unused(destination, world, options.source, options.as_of)
+    source = await _find_source(bucket, options)
     cluster_id = UUID(world.state.cluster_id) if world.state is not None else uuid4()
     copy = Copy(
         source,
@@ -176,6 +183,8 @@ async def _restore(
             await store.create(
                 CLUSTER_STATE, ClusterState(cluster=name, cluster_id=str(cluster_id)).to_object()
             )
+        if options.as_of:
+            await annotate_state(store, name, ANNOTATION_RESTORED_AS_OF, options.as_of)
         await annotate_state(store, name, ANNOTATION_RESTORED_FROM, str(options.source))
         if destination.layout is not None:
             record_bucket(destination.layout, choice.location)
@@ -196,7 +205,14 @@ async def _restore(
     return report
 
 
-async def _check_unused(destination: Destination, world: World, source: UUID) -> None:
+async def _find_source(bucket: ObjectStore, options: RestoreOptions) -> Source:
+    if options.as_of_ms is not None:
+        return await Past(bucket, options.as_of_ms, time.time_ns() // 1_000_000).source(options.source)
+    clusters = await read_clusters(bucket)
+    return source_of(bucket, find_by_id(clusters, str(options.source)), clusters)
+
+
+async def _check_unused(destination: Destination, world: World, source: UUID, as_of: str) -> None:
     """Raise StalledError unless the destination is empty or has only the objects of a restore from `source`."""
     if destination.layout is not None and (volume := destination.layout.any_broker_volume()) is not None:
         raise StalledError(
@@ -220,10 +236,13 @@ async def _check_unused(destination: Destination, world: World, source: UUID) ->
     if world.state.restoring:
         raise StalledError(_NOT_EMPTY, "its spec.bootstrap is restoring it")
     metadata = (await destination.store.get(CLUSTER_STATE, world.state.name))["metadata"]
-    if (former := (metadata.get("annotations") or {}).get(ANNOTATION_RESTORED_FROM, str(source))) != str(
-        source
-    ):
+    former = (metadata.get("annotations") or {}).get(ANNOTATION_RESTORED_FROM)
+    if former not in (None, str(source)):
         raise StalledError(_NOT_EMPTY, f"it is being restored from {former}")
+    pinned = world.state.restored_as_of
+    if (former or pinned) and pinned != as_of:
+        option = f"with --as-of {pinned}" if pinned else "without --as-of"
+        raise StalledError(_NOT_EMPTY, f"its restore began {option}, and resumes only in the same way")
 
 
 async def _continue_earlier_run(procedure: Restore, world: World) -> None:
@@ -317,6 +336,7 @@ async def _explain(
         return f"{error.problem}{newest}"
     if error.reason == "Damaged" and error.advice:
         verify = f"strandline tier verify --deep --cluster {options.source}"
+        verify += f" --as-of {options.as_of}" if options.as_of else ""
         advice = f"--leave-out TOPIC restores all but a topic; `{verify}` shows all damage{newest}"
         if isinstance(error, UnusableObjectsError):
             advice = f"--allow-gaps leaves out only the records of unusable objects, and reports each gap; {advice}"
@@ -332,6 +352,9 @@ async def _explain(
             ("strandline", "tier", "restore", *_arguments(bucket, options), "--data-dir", str(unused))
         )
         return f"{problem}. Leave it as it is, and restore into a new directory:\n  {command}"
+    if options.as_of:
+        # The destination may be the running source, so the message must not offer to delete it.
+        return f"{problem}. Leave it as it is, and restore into another --namespace"
     delete = f"kubectl delete --namespace {destination.namespace} --ignore-not-found"
     steps = [f"{delete} --cascade=foreground clusters.strandline.io {destination.cluster}"]
     if topics := [topic.name for topic in (await read_world(destination.store, destination.cluster)).topics]:
@@ -348,6 +371,7 @@ async def _explain(
 def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
     """Yield the command line of this restore without its destination."""
     location, choice = bucket.location, options.choice
+    names_target = options.as_of or options.target is RecoveryTarget.POINT
     values = (
         ("--bucket", location.name),
         ("--endpoint-url", location.endpoint_url),
@@ -361,7 +385,8 @@ def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
         *(("--topic", name) for name in sorted(choice.topics)),
         *(("--leave-out", name) for name in sorted(choice.left_out)),
         ("--brokers", options.brokers),
-        ("--recovery-target", "point" if options.target is RecoveryTarget.POINT else None),
+        ("--as-of", options.as_of),
+        ("--recovery-target", options.target.lower() if names_target else None),
     )
     yield from (word for flag, value in values if value for word in (flag, str(value)))
     flags = (

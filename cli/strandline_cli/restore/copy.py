@@ -16,7 +16,7 @@ from strandline_cluster.restore_status import RecoveryTarget
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import PartitionKeys, TopicKeys
 from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.restore import READS_AT_ONCE, BucketRestore, has_changed, read_partition
+from strandline_tiered.restore import READS_AT_ONCE, BucketRestore, has_changed, read_cluster, read_partition
 from strandline_tiered.restore_plan import (
     INTERNAL_TOPICS,
     Choice,
@@ -71,7 +71,8 @@ class Copy:
         self._writer = BucketRestore(
             bucket,
             log_check=BatchCheck if deep else None,
-            source=source.bucket if source.is_elsewhere else None,
+            source=source.bucket,
+            is_same_bucket=not source.is_elsewhere,
         )
         self.state = SourceState()
         self.progress = self._writer.progress
@@ -212,6 +213,10 @@ class Copy:
 
     async def run(self) -> None:
         """Write all objects. Raises StalledError, SourceChangedError, ObjectStoreError."""
+        present, before = self.source.bucket, self.state.newest
+        if self.source.as_of is not None:
+            present = self.source.as_of.present
+            before = await read_cluster(present, self.source.cluster_id)
         missing: Mapping[PartitionKeys, Exception] = {}
         for _ in range(_MAX_ROUNDS):
             partitions = (partition for topic in self._planned for partition in topic.partitions)
@@ -229,9 +234,7 @@ class Copy:
         await self._writer.topic_manifests(self._planned)
         await self._writer.offsets(self.offsets)
         self.leftovers = await self._writer.leftovers(self.target_id, self._planned, self.offsets)
-        self.source_is_writing = await has_changed(
-            self.source.bucket, self.source.cluster_id, self.state.newest
-        )
+        self.source_is_writing = await has_changed(present, self.source.cluster_id, before)
 
     async def _reread(self, topic: FoundTopic, failed: Mapping[PartitionKeys, Exception]) -> FoundTopic:
         """Return the topic with new descriptions of the partitions whose copy has failed."""

@@ -67,10 +67,18 @@ class Restore:
         """Check everything that can be checked before the copy."""
         self.check_target(self._target)
         clusters, identity = await self._check_never_ran(), (self._target.namespace, self._target.name)
-        self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
+        if not self._is_temporary(identity):
+            self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
         await self.copy.prepare()
         self.planned_objects()
         self._contents()
+
+    def _is_temporary(self, identity: tuple[str, str]) -> bool:
+        """Whether the new cluster brings back single topics under the name of a cluster that it must not replace."""
+        as_of = self._source.as_of
+        if as_of is None or not self.copy.choice.topics:
+            return False
+        return any(cluster.is_complete and cluster.identity == identity for cluster in as_of.clusters)
 
     async def _check_never_ran(self) -> list[StoredCluster]:
         """Return the bucket's clusters. Raise StalledError if the new one has run, whose objects would be deleted."""

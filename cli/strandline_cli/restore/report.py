@@ -10,6 +10,7 @@ from dataclasses import asdict
 from typing import Any
 
 from strandline_cli.restore.access import RestoredAccess
+from strandline_cli.restore.as_of_report import as_of_warnings
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.gap_report import GapReport
 from strandline_cli.restore.point_report import PointReport
@@ -71,7 +72,12 @@ class Report:
         self._point = PointReport(point, copy.state, restored, copy.source.cluster_id) if point else None
         self._obstacle = self._exactly_once_obstacle()
         self.exactly_once = not self._obstacle
-        self.warnings = [*self._record_warnings(), *self._topic_warnings(), *self._access_warnings()]
+        self.warnings = [
+            *self._record_warnings(),
+            *self._topic_warnings(),
+            *self._access_warnings(),
+            *as_of_warnings(copy),
+        ]
         self.notes = [*copy.topics.notes]
         self.notes += (
             f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {brokers}, one for each broker"
@@ -221,6 +227,8 @@ class Report:
             plural(fields[f"{noun.lower()}s"], noun) for noun in ("topic", "group", "ACL")
         )
         restored = f"restored {topics}, {groups} and {acls} from cluster {self._source.cluster_id}"
+        if self._source.as_of is not None:
+            restored += f" as of {self._source.as_of.time}"
         more = "; see status.restore.warnings" if self.warnings else ""
         if self.exactly_once:
             return f"{restored}, {self._verdict}{more}"
@@ -248,6 +256,7 @@ class Report:
         return {
             "from": str(self._source.cluster_id),
             "clusterId": str(self.copy.target_id) if self.is_done else None,
+            **({"asOf": self._source.as_of.time} if self._source.as_of else {}),
             "dryRun": not self.is_done,
             "topics": [
                 {

@@ -15,12 +15,15 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from strandline_cli.restore.as_of import NO_HISTORY, Past, check_not_forgotten
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.objects import unstarted_partition_sets
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import progress_fields
 from strandline_cli.restore.source import (
+    Source,
     StalledError,
+    check_pinned,
     choose_source,
     identity_of,
     nothing_found,
@@ -46,8 +49,9 @@ from strandline_cluster.store import (
     StoreError,
     Unavailable,
 )
-from strandline_cluster.validation.quantity import format_time, size
+from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
 from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.lineage import StoredCluster
 from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
 from strandline_tiered.open_store import open_bucket
 from strandline_tiered.restore_plan import Choice
@@ -150,7 +154,7 @@ class Attempt:
         self._started_at_ms = platform.now_ms()
         former = state.restore.fields
         # These fields are part of every status.
-        self._kept = {name: former.get(name) for name in ("attempt", "sourceClusterId", "startTime")}
+        self._kept = {name: former.get(name) for name in ("attempt", "sourceClusterId", "asOf", "startTime")}
 
     async def run(self) -> bool:
         """Return whether the restore is finished. Otherwise the status has the reason. Raises StoreError."""
@@ -181,20 +185,28 @@ class Attempt:
     async def _choose_and_restore(self) -> None:
         bucket, own_id = self._platform.bucket, UUID(self._state.cluster_id)
         await unstarted_partition_sets(self._store, self._cluster.name)
+        check_pinned(self._spec, self._status)
         own_bucket = [one for one in await read_clusters(bucket) if one.cluster_id != own_id]
         async with contextlib.AsyncExitStack() as stack:
             source_bucket, clusters = bucket, own_bucket
             if self._spec.source is not None:
                 source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
                 clusters = [one for one in await read_clusters(source_bucket) if one.cluster_id != own_id]
-            chosen = choose_source(self._cluster, clusters, self._status.source_cluster_id)
-            if chosen is None:
+            warnings: list[str] = []
+            if self._spec.as_of:
+                source = await self._earlier_source(source_bucket, own_bucket)
+            elif chosen := choose_source(self._cluster, clusters, self._status.source_cluster_id):
+                source = source_of(
+                    source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None
+                )
+                warnings += passed_over(self._cluster, chosen, own_bucket)
+            else:
                 await self._check_spec_unchanged()
                 message = f"started empty, because {nothing_found(self._cluster, clusters)}"
                 await self._write(RestorePhase.SKIPPED, message=message)
                 return
             copy = Copy(
-                source_of(source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None),
+                source,
                 bucket,
                 own_id,
                 # The manifest stays in Git, so it may skip a topic that a later source no longer has.
@@ -209,7 +221,25 @@ class Attempt:
             await self._begin(copy)
             async with self._reporting_progress(copy):
                 await restore.copy_objects()
-            await self._complete(restore, [*passed_over(self._cluster, chosen, own_bucket)])
+            await self._complete(restore, warnings)
+
+    async def _earlier_source(self, bucket: ObjectStore, own_bucket: Sequence[StoredCluster]) -> Source:
+        """Return the source as of `spec.bootstrap.asOf`. Such a Cluster never starts empty."""
+        try:
+            time_ms = parse_time_ms(self._spec.as_of)
+        except ValueError as error:
+            raise StalledError(NO_HISTORY, f"spec.bootstrap.asOf is not a valid time: {error}") from error
+        past = Past(bucket, time_ms, self._platform.now_ms())
+        if wanted := self._status.source_cluster_id or self._spec.cluster_id:
+            cluster_id = UUID(wanted)
+        else:
+            await past.check(None)
+            chosen = choose_source(self._cluster, await read_clusters(past.bucket), "")
+            assert chosen is not None, "asOf requires a source"
+            cluster_id = chosen.cluster_id
+        source = await past.source(cluster_id, is_elsewhere=self._spec.source is not None)
+        check_not_forgotten(source, own_bucket, identity_of(self._cluster), self._spec.replaces)
+        return source
 
     async def _check_spec_unchanged(self) -> None:
         """Raise Conflict if the user has corrected the spec, because an empty start cannot be undone."""
@@ -225,6 +255,7 @@ class Attempt:
         self._kept = {
             "attempt": copy.attempt,
             "sourceClusterId": str(copy.source.cluster_id),
+            "asOf": self._spec.as_of,
             "startTime": self._kept["startTime"] or format_time(self._started_at_ms),
         }
         await self._write(RestorePhase.RESTORING, message=f"copying cluster {copy.source.cluster_id}")

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from strandline_cluster.model import Cluster
-from strandline_cluster.restore_status import REQUIRED, BootstrapSpec
+from strandline_cluster.restore_status import REQUIRED, BootstrapSpec, RestoreStatus
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.cluster_record import ClusterRecord, Contents
 from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, access_origin, predecessor
@@ -29,6 +29,18 @@ class UnusableObjectsError(StalledError):
 
 
 @dataclass(frozen=True, slots=True)
+class AsOf:
+    """The earlier `time` as of which a source is read, in RFC 3339."""
+
+    time: str
+    present: ObjectStore
+    """The source's bucket as it is now."""
+    clusters: Sequence[StoredCluster]
+    """The clusters of that bucket with their newest records, including deleted records."""
+    warnings: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class Source:
     """The cluster to restore. `is_elsewhere` means that `bucket` is not the new cluster's.
 
@@ -39,6 +51,7 @@ class Source:
     stored: StoredCluster
     access_record: ClusterRecord | None
     is_elsewhere: bool = False
+    as_of: AsOf | None = None
 
     @property
     def cluster_id(self) -> UUID:
@@ -52,7 +65,8 @@ class Source:
 
     def damaged(self, problem: str) -> StalledError:
         """Return the error for a topic that cannot be restored."""
-        verify = f"`strandline tier verify --cluster {self.cluster_id}` shows all damage"
+        as_of = f" --as-of {self.as_of.time}" if self.as_of else ""
+        verify = f"`strandline tier verify --cluster {self.cluster_id}{as_of}` shows all damage"
         advice = f"Recover the objects, or list the topic in spec.bootstrap.skipTopics; {verify}"
         return StalledError("Damaged", problem, advice)
 
@@ -86,20 +100,37 @@ def identity_of(cluster: Cluster) -> tuple[str, str]:
     return cluster.meta.namespace, cluster.name
 
 
+def check_pinned(spec: BootstrapSpec, status: RestoreStatus) -> None:
+    """Raise StalledError if the spec names another source or time than the copy that has begun."""
+    if not (pinned := status.source_cluster_id):
+        return
+    if spec.cluster_id not in ("", pinned):
+        change = f"clusterId is {spec.cluster_id}"
+    elif spec.as_of != status.as_of:
+        change = f"asOf is {spec.as_of or 'unset'} instead of {status.as_of or 'unset'}"
+    else:
+        return
+    raise StalledError(
+        "SourceChanged",
+        f"the restore of cluster {pinned} has begun, but spec.bootstrap.{change}. Revert it, or start over: delete the "
+        "Cluster, then its ClusterState, PartitionSets and AccessRules, and apply it again",
+    )
+
+
 def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: str) -> StoredCluster | None:
     """Return the cluster to restore, or None to start empty. `pinned` is the source of an earlier attempt.
 
     Raises StalledError.
     """
     spec = BootstrapSpec.of(cluster.spec)
-    if pinned and spec.cluster_id not in ("", pinned):
-        raise StalledError(
-            "SourceChanged",
-            f"the restore of cluster {pinned} has begun, but spec.bootstrap.clusterId is {spec.cluster_id}. Revert it, "
-            f"or start over: delete the Cluster, then its ClusterState, PartitionSets and AccessRules, and apply it again",
-        )
     wanted = pinned or spec.cluster_id
     chosen = find_by_id(clusters, wanted) if wanted else _by_name(cluster, spec, clusters)
+    if chosen is None and spec.as_of:
+        raise StalledError(
+            "NotFound",
+            f"as of {spec.as_of}, {nothing_found(cluster, clusters)}. Check the time, the bucket and the prefix, or set "
+            "spec.bootstrap.clusterId",
+        )
     if chosen is None and spec.from_bucket == REQUIRED:
         raise StalledError(
             "NotFound",
@@ -178,6 +209,8 @@ def describe(cluster: StoredCluster) -> str:
     facts = [_qualified((record.namespace, record.name))]
     if record.lineage is not None:
         facts.append(f"restored from {record.lineage.restored_from}")
+    if cluster.is_temporary:
+        facts.append("temporary")
     if not cluster.is_complete:
         facts.append("never started" if record.contents else "unfinished")
     elif record.deleted_at_ms is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from uuid import UUID
 
 from strandline_cli.restore.source import Source, StalledError
@@ -11,11 +11,11 @@ from strandline_cluster.restore_status import RecoveryTarget
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.keys import PartitionKeys, TopicKeys
 from strandline_tiered.object_store import NoSuchObject
 from strandline_tiered.point_restore import at_point, write_after_expiry
 from strandline_tiered.restore import read_cluster
-from strandline_tiered.restore_plan import FoundTopic
+from strandline_tiered.restore_plan import INTERNAL_TOPICS, FoundTopic
 from strandline_tiered.restore_point import Point, load_newest_point
 
 POINT_UNUSABLE = "PointUnusable"
@@ -53,8 +53,13 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
     except FormatError as error:
         damage = f"the restore point is unreadable: {error}"
     newest = await read_cluster(source.bucket, source.cluster_id)
+    if source.as_of is not None and point is not None:
+        newest = _requiring_topics(source.cluster_id, point, newest)
     if matches_flush(source, newest):
         return SourceState(newest, newest)
+    if target is RecoveryTarget.NEWEST and source.as_of is not None:
+        warning = "without a restore point, nothing proves that the bucket still has all objects of that time"
+        return SourceState(newest, newest, warning=warning)
     if target is RecoveryTarget.NEWEST:
         warning = ""
         if point is not None and not await _obstacle(source, point, newest):
@@ -65,6 +70,11 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
         return SourceState(newest, newest, warning=warning)
     if damage:
         raise unusable(damage)
+    if point is None and source.as_of is not None:
+        raise unusable(
+            f"the bucket has no restore point as of {source.as_of.time}: the source had taken none, or its version has "
+            "expired"
+        )
     if point is None:
         return SourceState(
             newest, newest, warning="the source has no restore point, so all uploads are restored"
@@ -80,6 +90,18 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
     if any(topic.damage for topic in topics):
         await check_point(source, point)
     return SourceState(newest, topics, point, left_behind)
+
+
+def _requiring_topics(cluster_id: UUID, point: Point, topics: Sequence[FoundTopic]) -> list[FoundTopic]:
+    """Return the topics, with a problem for each topic of the point that has no topic manifest."""
+    by_keys = {topic.keys: topic for topic in topics}
+    for topic_id, (name, _) in point.topics.items():
+        keys = TopicKeys(cluster_id, name, topic_id)
+        topic = by_keys.get(keys, FoundTopic(keys, 0))
+        if topic.manifest is None and not topic.problem and name not in INTERNAL_TOPICS:
+            problem = f"topic {topic.label} existed, but the bucket has no topic manifest of that time"
+            by_keys[keys] = replace(topic, problem=problem)
+    return [by_keys[keys] for keys in sorted(by_keys)]
 
 
 async def _obstacle(source: Source, point: Point, newest: Sequence[FoundTopic]) -> str:

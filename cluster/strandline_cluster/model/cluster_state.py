@@ -17,6 +17,7 @@ from strandline_cluster.model.recovery import ANNOTATION_RECOVERY, Recovery
 from strandline_cluster.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
     ANNOTATION_RESTORE,
+    ANNOTATION_RESTORED_AS_OF,
     ANNOTATION_RESTORED_AT,
     RestoreStatus,
 )
@@ -111,6 +112,8 @@ class ClusterState:
     suspension: str = ""
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
+    # The earlier time to which the cluster was restored, if any (design 7.9).
+    restored_as_of: str = ""
     needs_authorization: bool = False
     # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
     recovery: Recovery = field(default_factory=Recovery)
@@ -162,6 +165,8 @@ class ClusterState:
             else None,
             needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
+            restored_as_of=annotations.get(ANNOTATION_RESTORED_AS_OF)
+            or RestoreStatus(annotations.get(ANNOTATION_RESTORE, "")).as_of,
             recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
             bucket_conflict=annotations.get(ANNOTATION_BUCKET_CONFLICT, ""),
             bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
@@ -202,6 +207,8 @@ class ClusterState:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
         if self.uses_share_groups:
             annotations[ANNOTATION_USES_SHARE_GROUPS] = "true"
+        if self.restored_as_of:
+            annotations[ANNOTATION_RESTORED_AS_OF] = self.restored_as_of
         if self.restore is not None:
             annotations[ANNOTATION_RESTORE] = self.restore.text
         if self.recovery.incident:

@@ -40,6 +40,7 @@ from strandline_operator.controller.conditions import (
 )
 from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.reassignments import factor_overrides, progress
+from strandline_operator.controller.restore_as_of import unapplied_problems
 from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.topic_sizes import (
     HANGING,
@@ -316,6 +317,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         *health.entry_problems(entries),
         *_stuck_transactions(world),
         *restore.share_group_problems(world),
+        *unapplied_problems(world),
     ]
     headcount = "1 broker runs" if running == 1 else f"{running} brokers run"
     if missing:

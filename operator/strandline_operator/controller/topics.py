@@ -46,6 +46,7 @@ from strandline_operator.controller.actions import Action, Delete, Notice, Patch
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Problem, first_names, plural
 from strandline_operator.controller.losses import config_losses
+from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
 from strandline_operator.controller.world import (
@@ -336,8 +337,11 @@ def _create_or_undelete(
 def desired_config(
     world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
 ) -> dict[str, str] | None:
-    """Return the config that a Topic's slices should have. If it is invalid, add to `problems` and return None."""
+    """Return the config that a Topic's slices should have. If it cannot apply, add to `problems` and return None."""
     config = _effective_config(world, topic, sets, problems)
+    if config is not None and sets is not None and (held := retention_problem(world, topic, sets, config)):
+        problems.append(held)
+        return None
     return _with_mirror_settings(world, config, sets, problems) if config is not None else None
 
 

@@ -79,6 +79,9 @@ def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
         if key not in _BROKER_ONLY
     }
     container["command"] = ["strandline", "tier", "bootstrap", f"--cluster-name={blueprint.name}"]
+    if as_of := BootstrapSpec.of(blueprint.cluster.spec).as_of:
+        # An older image would ignore the field and restore the present. It rejects this option.
+        container["command"].append(f"--as-of={as_of}")
     if _SOURCE_KEYS_DIRECTORY in source:
         container["command"].append(f"--source-credentials-directory={_SOURCE_KEYS_DIRECTORY}")
     if _SOURCE_CA_DIRECTORY in source:

@@ -134,9 +134,9 @@ class Source:
 
 
 @contextlib.asynccontextmanager
-async def source(directory, interval_s=600, **settings):
+async def source(directory, interval_s=600, memory=None, **settings):
     """Yield a cluster that has taken its first point. Without `interval_s`, the setting has its default."""
-    memory, send = MemoryStore(), Links.send
+    memory, send = memory or MemoryStore(), Links.send
     faulty = FaultyStore(memory, None)
     made = []
 
@@ -169,9 +169,13 @@ class Restored:
         return [seen.value for seen in self.records[topic, index]]
 
 
-async def restore(directory, bucket, cluster_id, target="Point", *, inspect=None, allow_gaps=False, **spec):
+async def restore(
+    directory, bucket, cluster_id, target="Point", *, inspect=None, allow_gaps=False, as_of="", **spec
+):
     """Restore into a new cluster of one broker and read everything. `inspect` then gets a connection to the broker."""
     bootstrap = {"fromBucket": "Required", "clusterId": str(cluster_id), "recoveryTarget": target}
+    if as_of:
+        bootstrap["asOf"] = as_of
     if allow_gaps:
         bootstrap["allowGaps"] = True
     async with site(directory, bucket, bootstrap=bootstrap, **spec) as place:

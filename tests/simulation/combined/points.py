@@ -1,7 +1,11 @@
-"""Loses the cluster at a random moment without a flush, and compares a restore to its last point with the history."""
+"""Loses the cluster at a random moment without a flush, and compares a restore to its last point with the history.
+
+The same check applies to a restore as of the next second, from the versions that the bucket has at the end.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -16,11 +20,14 @@ from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.history import GroupPartition, History, Outcome, Seen, Transaction
 from tests.simulation.faults import CLOCK_OFF_MS
+from tests.simulation.seams import EPOCH_MS
 
 from strandline_broker.tiering.points.attempt import Attempt
 from strandline_cluster import restore_points
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
 from strandline_cluster.restore_points import points_of
+from strandline_cluster.validation.quantity import format_time
+from strandline_tiered.history import AsOfStore
 from strandline_tiered.keys import PointName
 from strandline_tiered.restore_point import load_newest_point, load_parts
 
@@ -87,13 +94,19 @@ def check_point(
 class Points(Feature):
     """Takes restore points every few seconds in most schedules, and at the default interval in the others."""
 
-    counts = ("restore points stored", "restores to a point", "records restored at a point")
+    counts = (
+        "restore points stored",
+        "restores to a point",
+        "restores as of a time",
+        "records restored at a point",
+    )
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._promises: dict[PointName, Promise] = {}
         self._bucket: MemoryStore | None = None
         self._cluster_id = UUID(int=0)
+        self._as_of_ms = 0
         self._name_at_recovery: tuple[int, ...] = ()
 
     @staticmethod
@@ -124,6 +137,7 @@ class Points(Feature):
     async def _lose(self, _: dict[str, Any]) -> None:
         """Keep the bucket as it is now. The schedule continues, as if this were another history."""
         await self.world.cluster.accepts_changes.wait()
+        self._as_of_ms = (EPOCH_MS // 1000 + int(self.world.cluster.loop.time()) + 1) * 1000
         self._bucket = MemoryStore()
         self._bucket.objects.update(self.world.tiers.ledger.bucket.objects)
         self._cluster_id = UUID(self.world.cluster._state().cluster_id)
@@ -151,13 +165,18 @@ class Points(Feature):
         findings: list[Finding] = []
         if self._bucket is not None:
             run(self._restore(self._bucket, findings))
+            run(self._restore(self.world.tiers.ledger.bucket.emptied, findings, self._as_of_ms))
         yield from findings
 
-    async def _restore(self, bucket: MemoryStore, findings: list[Finding]) -> None:
-        point = await load_newest_point(bucket, self._cluster_id)
+    async def _restore(self, bucket: MemoryStore, findings: list[Finding], as_of_ms: int = 0) -> None:
+        view, as_of = bucket, ""
+        if as_of_ms:
+            view, as_of = AsOfStore(bucket.history, as_of_ms), format_time(as_of_ms)
+            await asyncio.sleep((as_of_ms - EPOCH_MS) / 1000)  # This loop's clock has started again.
+        point = await load_newest_point(view, self._cluster_id)
         if point is None:
             return
-        cuts = (await load_parts(bucket, self._cluster_id, point)).cuts
+        cuts = (await load_parts(view, self._cluster_id, point)).cuts
         history, topic_ids, offsets = self.world.history, {}, {}
 
         async def inspect(broker: Any, client: Any) -> None:
@@ -167,11 +186,12 @@ class Points(Feature):
                 offsets.update({(group, partition): offset for partition, offset in found.items()})
 
         arguments = (Path("/point"), bucket, self._cluster_id)
-        restored = await restore(*arguments, inspect=inspect, authorization=_SUPER_USER)
+        restored = await restore(*arguments, inspect=inspect, as_of=as_of, authorization=_SUPER_USER)
         if restored.status["phase"] == "Stalled":
             # The newest topic manifests may be missing or ambiguous, which stalls any restore.
-            if "restore point" in restored.status["message"]:
-                findings.append(("point not restored", restored.status["message"]))
+            message = restored.status["message"]
+            if "restore point" in message or "expired or was removed" in message:
+                findings.append(("point not restored", message))
             return
         compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
         logs = {
@@ -181,7 +201,7 @@ class Points(Feature):
             for (name, index), records in restored.records.items()
             if name in compacted and (topic_ids[name], index) in cuts
         }
-        self.journal.count("restores to a point")
+        self.journal.count("restores as of a time" if as_of else "restores to a point")
         self.journal.count("records restored at a point", sum(len(log.records) for log in logs.values()))
         promise = self._promises[point.name]
         findings += check_point(history, promise, logs)

@@ -14,7 +14,9 @@ from tests.harness.tiered.moto_server import create_bucket, moto_server
 from tests.harness.tiered.s3_fault_proxy import Harm, S3FaultProxy
 
 from strandline_tiered.encryption import Encryption
+from strandline_tiered.history import UndeletedStore
 from strandline_tiered.object_store import ObjectExists, Rejected
+from strandline_tiered.open_store import open_bucket
 from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
 from strandline_tiered.s3_store import S3Store
 
@@ -74,6 +76,27 @@ def test_uploads_and_copies_have_the_key_whole_and_in_parts(server):
     asyncio.run(scenario())
     assert sum("partNumber=" in request.target for request in policy.requests) == 4
     assert kms_keys(server, "kms-store") == dict.fromkeys(("small", "small-copy", "large", "large-copy"), KEY)
+
+
+def test_the_copy_of_a_deleted_version_has_the_key(server):
+    create_bucket(server, "kms-versions")
+
+    async def scenario():
+        store = open_bucket(
+            "s3://kms-versions", endpoint_url=server, encryption=Encryption("aws:kms", RESTORE_KEY)
+        ).store
+        original = S3Store(S3Config("kms-versions", endpoint_url=server), Encryption("aws:kms", KEY))
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(store.close)
+            stack.push_async_callback(original.close)
+            await store.history._call("put_bucket_versioning", VersioningConfiguration={"Status": "Enabled"})
+            await original.put("object", [b"x"])
+            await original.delete(["object"])
+            view = UndeletedStore(store.history)
+            await view.copy(await view.head("object"), "copy")
+
+    asyncio.run(scenario())
+    assert kms_keys(server, "kms-versions") == {"copy": RESTORE_KEY}
 
 
 def test_a_server_without_a_kms_does_not_turn_conditional_writes_off(server):

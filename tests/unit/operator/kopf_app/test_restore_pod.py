@@ -129,3 +129,9 @@ def test_the_restore_pod_requests_room_for_its_temporary_files(given, expected):
     (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
     assert container["resources"] == expected
     assert parse_quantity(expected["requests"][STORAGE]) > SPOOL_BYTES
+
+
+def test_an_earlier_time_is_an_option_that_older_images_reject():
+    blueprint = blueprint_of_spec({"tiering": TIERING, "bootstrap": {"asOf": "2026-12-27T14:55:00+01:00"}})
+    (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
+    assert "--as-of=2026-12-27T13:55:00Z" in container["command"]

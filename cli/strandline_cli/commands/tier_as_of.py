@@ -1,0 +1,112 @@
+"""The option `--as-of` of `strandline tier`, and what it adds to `ls` and `verify`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+from uuid import UUID
+
+import click
+
+from strandline_cli.commands.tier_bucket import BucketChoice, opened
+from strandline_cli.restore.as_of import Past
+from strandline_cli.restore.source import StalledError
+from strandline_cli.restore.target import read_source
+from strandline_cluster.restore_status import RecoveryTarget
+from strandline_cluster.validation.quantity import format_time
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import root_prefix
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.restore_point import load_newest_point
+from strandline_tiered.verify import Finding
+
+
+def _parse(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    from strandline_cli.client import positions
+
+    if text is None:
+        return None
+    with contextlib.suppress(ValueError, OverflowError):
+        position = positions.number_as_time(positions.parse(text, time.time_ns() // 1_000_000))
+        if position.kind is positions.Kind.TIME and format_time(position.number):
+            return position.number
+    raise click.BadParameter(f"{text!r} is neither a time such as 2026-12-27T13:55:00Z nor an age such as 2h")
+
+
+as_of_option = click.option(
+    "--as-of",
+    "as_of_ms",
+    metavar="TIME",
+    callback=_parse,
+    help="Read a versioned S3 bucket as it was at this time: 2026-12-27T13:55:00Z, 13:55 in local time, or an age like 2h.",
+)
+
+
+class BucketView(NamedTuple):
+    """The `store` to inspect. With `--as-of`, it belongs to `past`, and `cluster_ids` has the selected clusters."""
+
+    store: ObjectStore
+    past: Past | None = None
+    cluster_ids: tuple[UUID, ...] = ()
+
+
+@contextlib.asynccontextmanager
+async def opened_as_of(
+    choice: BucketChoice, as_of_ms: int | None, cluster_id: UUID | None
+) -> AsyncIterator[BucketView]:
+    """Yield the bucket as of a time, and name each cluster's restore point on stderr. Raises ClickException."""
+    async with opened(choice) as present:
+        if as_of_ms is None:
+            yield BucketView(present)
+            return
+        try:
+            past = Past(present, as_of_ms, time.time_ns() // 1_000_000)
+            for warning in await past.check(cluster_id):
+                click.echo(f"warning: {warning}", err=True)
+            await past.load(cluster_id)
+        except StalledError as error:
+            raise click.ClickException(error.problem) from error
+        if cluster_id is not None:
+            cluster_ids = [cluster_id]
+        else:
+            cluster_ids = [
+                cluster.cluster_id
+                for cluster in await read_clusters(past.bucket)
+                if cluster.is_complete and not cluster.is_temporary
+            ]
+        if not cluster_ids:
+            raise click.ClickException(
+                f"the bucket has no cluster as of {format_time(as_of_ms)}. Choose another time"
+            )
+        for selected in cluster_ids:
+            point = await _describe_point(past.bucket, selected)
+            click.echo(f"as of {format_time(as_of_ms)}, cluster {selected} has {point}", err=True)
+        yield BucketView(past.bucket, past, tuple(cluster_ids))
+
+
+async def _describe_point(store: ObjectStore, cluster_id: UUID) -> str:
+    try:
+        point = await load_newest_point(store, cluster_id)
+    except FormatError as error:
+        return f"an unreadable restore point: {error}"
+    if point is None or point.withdrawn:
+        return "no restore point"
+    return f"the restore point of {format_time(point.taken_at_ms)}"
+
+
+async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIterator[Finding]:
+    """Yield what would stop a restore to the view's time, although no manifest references it."""
+    for cluster_id in view.cluster_ids:
+        assert view.past is not None
+        try:
+            source = await view.past.source(cluster_id)
+            state = await read_source(source, RecoveryTarget.POINT)
+        except StalledError as error:
+            yield Finding(root_prefix(cluster_id), error.problem)
+            continue
+        for topic in state.topics:
+            if topic.problem and topic_name in (None, topic.keys.topic):
+                yield Finding(topic.keys.prefix, topic.problem)

@@ -1,0 +1,171 @@
+"""Finds the source of a restore to an earlier time in a versioned bucket (design 7.9). Only reads.
+
+Records, offsets and settings come from the chosen time. Access comes from the newest cluster record, even if that was
+deleted, so that the restore revives nothing that was revoked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from uuid import UUID
+
+import orjson
+
+from strandline_cli.restore.source import AsOf, Source, StalledError, describe, find_by_id, source_of
+from strandline_cli.text import plural
+from strandline_cluster.validation.quantity import format_time
+from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
+from strandline_tiered.cluster_record import Contents
+from strandline_tiered.history import AsOfStore, HasHistory, UndeletedStore
+from strandline_tiered.keys import root_prefix
+from strandline_tiered.lineage import StoredCluster, last_seen, successors
+from strandline_tiered.long_keys import LongKeyStore
+from strandline_tiered.object_store import ObjectStore, Rejected
+
+NO_HISTORY = "NoHistory"
+_CAUSES = "the cluster or the versioning began later, the objects were already deleted, or their versions have expired"
+_DAY_MS = 86_400_000
+
+
+class Past:
+    """A bucket as of `time_ms`. Its methods raise StalledError and ObjectStoreError."""
+
+    def __init__(self, present: ObjectStore, time_ms: int, now_ms: int) -> None:
+        """`present` is the bucket as it is now. Raises StalledError."""
+        self._time = format_time(time_ms)
+        if not isinstance(present, HasHistory):
+            problem = "only an S3 bucket with versioning keeps its earlier states, and this is another kind of store"
+            raise StalledError(NO_HISTORY, problem)
+        if time_ms > now_ms:
+            problem = f"{self._time} is in the future; it is {format_time(now_ms)} now. Check the time zone"
+            raise StalledError(NO_HISTORY, problem)
+        self._present: ObjectStore = present
+        self._history = present.history
+        self._age_ms = now_ms - time_ms
+        self.bucket: ObjectStore = LongKeyStore(AsOfStore(self._history, time_ms))
+
+    async def check(self, cluster_id: UUID | None) -> list[str]:
+        """Check that the bucket's settings keep the versions of the time. Return a warning for each unreadable setting."""
+        warnings = []
+        try:
+            if not await self._history.is_enabled():
+                raise StalledError(
+                    NO_HISTORY,
+                    f"versioning is not enabled on the bucket, so its state of {self._time} is unknown. Versioning "
+                    "protects only against later mistakes",
+                )
+        except Rejected as error:
+            warnings.append(f"cannot check that the bucket has versioning: {error}")
+        try:
+            days = await self._history.kept_days(root_prefix(cluster_id) if cluster_id else "")
+        except Rejected as error:
+            return [*warnings, f"cannot check how long the bucket keeps versions: {error}"]
+        if days is not None and self._age_ms > days * _DAY_MS:
+            raise StalledError(
+                NO_HISTORY,
+                f"a lifecycle rule of the bucket removes versions after {plural(days, 'day')}, and {self._time} is "
+                "earlier. Choose a later time",
+            )
+        return warnings
+
+    async def load(self, cluster_id: UUID | None) -> None:
+        """List the objects of one cluster or all, so that one pass over the versions serves all later listings."""
+        if not [info async for info in self.bucket.list(root_prefix(cluster_id) if cluster_id else "")]:
+            what = f"no objects of cluster {cluster_id}" if cluster_id else "no objects"
+            raise StalledError(
+                NO_HISTORY, f"the bucket has {what} as of {self._time}: {_CAUSES}. Choose another time"
+            )
+
+    async def source(self, cluster_id: UUID, *, is_elsewhere: bool = False) -> Source:
+        """Return a cluster as of the time, with today's access."""
+        warnings = await self.check(cluster_id)
+        clusters = await read_clusters(LongKeyStore(UndeletedStore(self._history)))
+        today = find_by_id(clusters, str(cluster_id))
+        await self.load(cluster_id)
+        stored = await read_stored_cluster(self.bucket, cluster_id)
+        if stored.record is None or stored.record.contents is None:
+            cause = stored.damage or _CAUSES
+            raise StalledError(
+                NO_HISTORY,
+                f"the bucket has no record of cluster {cluster_id} as of {self._time}: {cause}. Choose another time",
+            )
+        # After an earlier restore, users have revoked access in the cluster that replaced the source.
+        line = [today, *successors(clusters, cluster_id, stored.identity)]
+        latest = today if today.damage else last_seen(line)
+        newest = None if latest.damage else source_of(self._present, latest, clusters).access_record
+        if newest is None or newest.contents is None:
+            raise StalledError(
+                NO_HISTORY,
+                f"the newest record of cluster {latest.cluster_id} is unreadable, and an older one could bring back "
+                f"revoked access: {latest.damage or 'it has no ACLs'}",
+            )
+        if latest is not today:
+            warnings.append(f"ACLs, quotas and users come from the source's successor {describe(latest)}")
+        if changes := ", ".join(_access_changes(stored.record.contents, newest.contents)):
+            warnings.append(
+                f"access is restored as of {format_time(newest.written_at_ms)}, with these changes since {self._time}: "
+                f"{changes}"
+            )
+        record = replace(
+            newest,
+            contents=_with_access(stored.record.contents, newest.contents),
+            next_producer_id_block=max(
+                cluster.record.next_producer_id_block for cluster in line if cluster.record
+            ),
+        )
+        as_of = AsOf(self._time, self._present, clusters, warnings)
+        return Source(
+            self.bucket, replace(stored, is_inherited=latest.is_inherited), record, is_elsewhere, as_of
+        )
+
+
+def _with_access(earlier: Contents, newest: Contents) -> Contents:
+    return replace(
+        earlier,
+        authorization=newest.authorization,
+        access_rules=newest.access_rules,
+        users=newest.users,
+        credentials=newest.credentials,
+    )
+
+
+def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
+    if earlier.authorization != newest.authorization:
+        yield f"authorization {'enabled' if newest.authorization else 'disabled'}"
+    for noun, before, after in (
+        ("ACL", _entries(earlier, "rules"), _entries(newest, "rules")),
+        ("quota", _entries(earlier, "quotas"), _entries(newest, "quotas")),
+        ("user", set(earlier.users), set(newest.users)),
+    ):
+        if removed := before - after:
+            yield f"{plural(len(removed), noun)} removed"
+        if added := after - before:
+            yield f"{plural(len(added), noun)} added"
+    if changed := sum(newest.credentials.get(key, old) != old for key, old in earlier.credentials.items()):
+        yield f"{plural(changed, 'password')} changed"
+
+
+def _entries(contents: Contents, field: str) -> set[str]:
+    """Return the ACLs or the quotas in a form that can be compared."""
+    return {
+        orjson.dumps(entry, option=orjson.OPT_SORT_KEYS).decode()
+        for spec in contents.access_rules.values()
+        for entry in spec.get(field, ())
+    }
+
+
+def check_not_forgotten(
+    source: Source, own_bucket: Sequence[StoredCluster], identity: tuple[str, str], confirmed_id: str
+) -> None:
+    """Raise StalledError if `asOf` may be left over from an earlier restore, whose cluster has newer records."""
+    assert source.as_of is not None
+    later = successors([*source.as_of.clusters, *own_bucket], source.cluster_id, identity)
+    if later and str((successor := last_seen(later)).cluster_id) != confirmed_id:
+        raise StalledError(
+            "HasSuccessor",
+            f"cluster {describe(successor)} has already replaced the source, and a restore as of {source.as_of.time} "
+            "would leave out its records",
+            "To restore that cluster, remove asOf and clusterId from spec.bootstrap. To go back anyway, set "
+            f"spec.bootstrap.replaces to {successor.cluster_id}",
+        )

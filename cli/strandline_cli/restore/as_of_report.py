@@ -1,0 +1,53 @@
+"""What the user must know after a restore to an earlier time, for `report`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from strandline_cli.restore.copy import Copy
+from strandline_cluster import topic_config
+from strandline_cluster.suspension import RETENTION_PAUSE_MS
+from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.conditions import first_names
+from strandline_tiered.restore_plan import TopicPlan
+
+_DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+_HORIZON_MS = 100 * 365 * 86_400_000
+"""A later expiry means never, and may not fit into a date."""
+
+
+def as_of_warnings(copy: Copy) -> Iterator[str]:
+    """Yield nothing for a restore of the present."""
+    if copy.source.as_of is None:
+        return
+    yield from copy.source.as_of.warnings
+    topics, now_ms = copy.topics.topics, copy.started_at_ms
+    expiries = sorted(
+        (expiry_ms, topic.keys.topic)
+        for topic in topics
+        if (expiry_ms := _first_expiry_ms(topic, now_ms)) is not None and expiry_ms < now_ms + _HORIZON_MS
+    )
+    if expiries:
+        times = [f"{name} at {format_time(expiry_ms)}" for expiry_ms, name in expiries]
+        yield f"retention.ms begins to delete the restored records of {first_names(times)}"
+    restored = {topic.keys.topic for topic in topics}
+    configs = copy.source.contents.group_configs
+    blocked = []
+    for group in copy.offsets.share_groups:
+        letters = configs.get(group.group, {}).get(_DEAD_LETTER_TOPIC)
+        if group.restored and letters and letters not in restored:
+            blocked.append(group.group)
+    if blocked:
+        yield f"these share groups stop at a failed record until their dead-letter topics exist: {first_names(blocked)}"
+
+
+def _first_expiry_ms(topic: TopicPlan, now_ms: int) -> int | None:
+    """Return when retention by time deletes the topic's oldest segment, or None if it never does."""
+    config = topic_config.effective(topic.manifest.config)
+    retention_ms = int(config["retention.ms"])
+    timestamps = [
+        partition.copies[0].entry.max_timestamp for partition in topic.partitions if partition.copies
+    ]
+    if retention_ms < 0 or "delete" not in config["cleanup.policy"] or not timestamps:
+        return None
+    return max(min(timestamps) + retention_ms, now_ms + min(retention_ms, RETENTION_PAUSE_MS))

@@ -1,0 +1,137 @@
+"""`--as-of` of `tier restore`, `ls` and `verify`, beside a source that still runs."""
+
+import asyncio
+import copy
+import json
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+from tests.harness.commands import invoke
+from tests.harness.doubles import versioned_store
+from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_topic
+
+from strandline_broker.tiering.successor_watch import running_successor
+from strandline_cli.store.layout import CLUSTER_NAME
+from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_tiered import open_store
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
+from strandline_tiered.history import AsOfStore
+from strandline_tiered.keys import ManifestName, PointName, RecordName
+from strandline_tiered.lineage import predecessor, successors
+from strandline_tiered.object_store import NoSuchObject, Rejected
+from strandline_tiered.point_cut import Cut
+from strandline_tiered.restore_point import Point, PointTopic, encode_part, encode_point
+
+POINT_TIME, TIME = "2020-01-01T11:58:00Z", "2020-01-01T12:00:00Z"
+POINT_MS, TIME_MS = parse_time_ms(POINT_TIME), parse_time_ms(TIME)
+RECORD = ClusterRecord(OLD, "", CLUSTER_NAME, POINT_MS, Contents())
+
+
+@pytest.fixture
+def bucket(monkeypatch):
+    """Return a bucket from which `orders` was purged after `TIME`."""
+    store, name = versioned_store.VersionedStore(), PointName(1, 1)
+
+    async def fill():
+        monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: POINT_MS)
+        await put_partition(store, ORDERS.partition(0), (0, 20, 40, 60), paged=2)
+        await put_topic(store, ORDERS, 1)
+        await store.put(RecordName(1, 1).key(OLD), (encode_record(RECORD),))
+        cuts = {(ORDERS.topic_id, 0): Cut(60, ManifestName(4, 1))}
+        await store.put(name.part_key(OLD, 0), encode_part(name, PointName(0, 0), cuts, {}))
+        point = Point(name, POINT_MS, TIME_MS, (0,), {ORDERS.topic_id: PointTopic("orders", 1)})
+        await store.put(name.key(OLD), (encode_point(point),))
+        monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: TIME_MS + 60_000)
+        await store.delete([key for key in store.objects if key.startswith(ORDERS.prefix)])
+
+    asyncio.run(fill())
+    monkeypatch.setattr(
+        open_store, "open_bucket", lambda url, **_: open_store.OpenBucket(store, None, url, None)
+    )
+    return store
+
+
+def tier(*words, time=TIME):
+    return invoke("tier", *words, "--bucket", "s3://records", *(("--as-of", time) if time else ()))
+
+
+def restore(directory, *words, time=TIME):
+    return tier("restore", "--from", OLD, "--data-dir", directory, *words, time=time)
+
+
+def test_a_listing_and_a_dry_run_show_the_point_and_write_nothing(bucket, tmp_path):
+    before = copy.deepcopy(bucket.history.entries)
+    for result in (tier("ls"), restore(tmp_path / "new", "--dry-run", time="2020-01-01 13:00+01:00")):
+        assert all(text in result.output for text in (TIME, POINT_TIME, "orders")), result.output
+    assert tier("verify", "--deep").exit_code == 0
+    assert (bucket.history.entries, list(tmp_path.iterdir())) == (before, [])
+
+
+@pytest.mark.parametrize("keeps_marker", [True, False])
+@pytest.mark.parametrize("suffix", [".cluster", ".point", ".part", ".topic", ".manifest", ".page", ".seg"])
+def test_a_missing_version_fails_every_command(bucket, tmp_path, suffix, keeps_marker):
+    bucket.history.expire(
+        min(key for key in bucket.history.entries if key.endswith(suffix)), keeps_marker=keeps_marker
+    )
+    for result in (tier("verify"), restore(tmp_path, "--dry-run"), restore(tmp_path)):
+        assert result.exit_code == 1, result.output
+
+
+@pytest.mark.parametrize(("options", "replaces"), [(["--topic", "orders"], False), ([], True)])
+def test_a_temporary_cluster_of_the_same_name_is_no_successor(bucket, tmp_path, options, replaces):
+    before = copy.deepcopy(bucket.history.entries)
+    new_id = UUID(json.loads(restore(tmp_path, "--json", *options).stdout)["clusterId"])
+    assert {
+        key: entries for key, entries in bucket.history.entries.items() if str(new_id) not in key[:36]
+    } == before
+    started = [replace(cluster, is_complete=True) for cluster in asyncio.run(read_clusters(bucket))]
+    assert predecessor(started, ("", CLUSTER_NAME)).cluster_id == (new_id if replaces else OLD)
+    assert bool(running_successor(started, RECORD, TIME_MS)) == replaces
+    assert bool(successors(started, OLD, ("", CLUSTER_NAME))) == replaces
+
+
+def test_a_restore_resumes_only_with_its_time(bucket, tmp_path):
+    assert restore(tmp_path).exit_code == 0
+    for other in ("2020-01-01T12:00:01Z", None):
+        assert f"began with --as-of {TIME}" in restore(tmp_path, time=other).stderr
+    assert "3 of them were there already" in restore(tmp_path).stdout
+
+
+@pytest.mark.parametrize(
+    ("time", "cause"),
+    [
+        ("30", "neither a time"),
+        ("end", "neither a time"),
+        ("2999-01-01", "future"),
+        ("2019-01-01", "no objects"),
+    ],
+)
+def test_an_unusable_time_names_the_cause(bucket, tmp_path, time, cause):
+    for result in (tier("ls", time=time), tier("verify", time=time), restore(tmp_path, time=time)):
+        assert result.exit_code
+        assert cause in result.stderr
+
+
+def test_a_directory_has_no_history(tmp_path):
+    assert "another kind of store" in invoke("tier", "ls", "--bucket", tmp_path, "--as-of", "2h").stderr
+
+
+def test_the_view_tolerates_coarse_clocks_and_ignores_later_overwrites():
+    history = versioned_store.VersionedStore().history
+    for key, time_ms in (("before", 9_999), ("same-second", 10_100), ("much-later", 20_000)):
+        history.record(key, b"original", time_ms)
+        history.record(key, b"overwritten", time_ms + 1000)
+
+    async def test():
+        view = AsOfStore(history, 10_900)
+        assert [info.key async for info in view.list("")] == ["before"]
+        assert await view.get("before") == await view.get("same-second") == b"original"
+        with pytest.raises(NoSuchObject):
+            await view.get("much-later")
+        for write in (view.put("before", (b"",)), view.delete(["before"])):
+            with pytest.raises(Rejected):
+                await write
+
+    asyncio.run(test())
