@@ -129,7 +129,7 @@ def preallocate(fd: int, offset: int, length: int) -> None:
 
 
 def occupy_space(path: Path, size: int) -> None:
-    """Create a file that takes up `size` bytes of its disk. Raises OSError."""
+    """Create a file that uses `size` bytes of its disk. Raises OSError."""
     with path.open("wb") as file:
         if hasattr(os, "posix_fallocate"):
             os.posix_fallocate(file.fileno(), 0, size)
