@@ -594,7 +594,7 @@ class BrokerConfig(TieringConfig):
     max_connections_before_login: int = key(
         1_000,
         "Maximum number of connections that have not finished authentication or their TLS handshake, counted separately "
-        "for clients and brokers. At the limit, the oldest is closed.",
+        "for clients and brokers. At the limit, new connections wait or replace a stalled one.",
         minimum=4,
         maximum=INT_MAX,
     )

@@ -362,8 +362,12 @@ class Inbox:
             self.adopt_shared(received)
             return received
         assert kept < len(whole), "a complete frame was kept"
-        # When the pool is full, read only up to the end of the current frame.
-        stop = self.need if self.need and self._pool.full else len(whole)
+        stop = len(whole)
+        if self.need and self._pool.full:
+            stop = self.need  # only the rest of the current frame
+        elif self._pool.short:
+            # Frames that do not fit into the turn are kept, so long reads would fill the pool.
+            stop = max(self.need, kept) + _SHORT_RECV_BYTES
         received = stream.recv_into(whole[kept:stop])
         whole[:kept] = self.view[self.start : self.end]
         self._refund()

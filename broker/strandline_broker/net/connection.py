@@ -7,11 +7,11 @@ either returns a response, or returns a `Pending` and completes it later on the 
 Each reason to pause a connection is a bit in `_blocked`. While any bit is set, no frame is read or handled.
 
     bit        set when                                      cleared when
-    MUTED      a Pending with `mute` is incomplete           the Pending completes
+    MUTED      a Pending with `mute` is incomplete           the Pending completes or unmutes
     IN_FLIGHT  too many responses are outstanding            half of them are complete
     BACKLOG    too many bytes are unsent                     they drop to half of `Hub.max_unsent`
     MEMORY     request memory is exhausted                   the pool grants memory
-    YIELDED    the burst reached its request limit           the next loop iteration starts
+    YIELDED    the connection waits for a turn (`net.turns`) the turn starts
     THROTTLED  the handler throttles the client              the throttle time has passed
     HELD       the handler returned `HOLD`                   `resume` is called
     DRAINING   either side is ending the connection          never; it closes once all responses are sent
@@ -40,8 +40,8 @@ The `Hub` also coalesces writes. Responses that complete during a burst are sent
 complete at other times, for example after an fsync, are sent in the next loop iteration, except with `complete_now`. A
 paused connection resumes in a later iteration, never inside another connection's burst.
 
-Handlers may use a connection's public attributes, `throttle`, `resume` and `close`. The methods `wake`,
-`flush_collected`, `drain` and `completed` are internal to this package.
+Handlers may use a connection's public attributes, `throttle`, `resume`, `run_in_turn` and `close`. The methods `wake`,
+`flush_collected`, `unmute`, `drain` and `completed` are internal to this package.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Protocol
 
 from strandline_broker.audit import Actor, AuditLog
@@ -72,6 +73,7 @@ from strandline_broker.net.buffers import (
 )
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason, Durations, NetMetrics
+from strandline_broker.net.turns import ClientKey, Share, Turns
 from strandline_broker.seams.disk import FileSlice
 from strandline_broker.seams.network import Address, Stream
 
@@ -191,6 +193,13 @@ class Pending:
             self.done, self._owner = True, None
             owner.completed(self, response, send_now=True)
 
+    def unmute(self) -> None:
+        """Let the connection handle further frames before this response is complete."""
+        if self.mute:
+            self.mute = False
+            if self._owner is not None:
+                self._owner.unmute()
+
     def attach(self, owner: Connection) -> None:
         """Set the connection that receives the response. Only the connection calls this."""
         self._owner = owner
@@ -237,6 +246,7 @@ class Connection:
         "_queued_bytes",
         "_reading",
         "_reported_unsent_bytes",
+        "_share",
         "_stream",
         "_writing",
         "_writing_since",
@@ -252,6 +262,7 @@ class Connection:
         "principal",
         "quotas",
         "requests",
+        "turns",
     )
 
     def __init__(
@@ -294,6 +305,9 @@ class Connection:
         self._inbox = Inbox(hub.receive_buffer, self._pool)
         self._bursting = False
         self._memory_request: MemoryRequest | None = None
+        self.turns = hub.turns
+        # Created when the connection first needs it.
+        self._share: Share | None = None
 
     def __repr__(self) -> str:
         client = "" if self.client_id is None else f" client.id={quoted(self.client_id)}"
@@ -320,9 +334,12 @@ class Connection:
         self.max_frame_bytes = min(self.max_frame_bytes, hub.limits.max_broker_frame_bytes)
         self._use(hub.login_pool)
         unauthenticated = hub.unauthenticated[self.listener.internal]
-        unauthenticated.add(
-            self, self.peer[0], hub.now(), lambda why: self.close(why, CloseReason.LOGIN_LIMIT)
-        )
+        evict = partial(self.close, kind=CloseReason.LOGIN_LIMIT)
+        unauthenticated.add(self, self.peer[0], hub.now(), evict, self._idle_s)
+
+    def _idle_s(self) -> float:
+        """Return how long the broker has been waiting for the client."""
+        return 0.0 if self._blocked & (YIELDED | MUTED) else self._hub.now() - self._last_active
 
     def mark_authenticated(self) -> None:
         """Move the connection to its regular memory pool, because it has authenticated."""
@@ -365,10 +382,45 @@ class Connection:
         """Pass the frame that is on `HOLD` to the handler again, in a later loop iteration."""
         self._unblock(HELD)
 
+    # --- turns ----------------------------------------------------------------------------------------------
+
+    async def run_in_turn(self, work: Callable[[], None]) -> None:
+        """Call `work` in this connection's part of the event loop's time, even if the connection has closed."""
+        await self.turns.run(self._find_share(), work)
+
+    def _find_share(self) -> Share:
+        if self._share is None:
+            # The principal and the client id are unknown until the authentication and the first request.
+            if self._pool is self._hub.login_pool or not self.requests:
+                return self.turns.logins[self.listener.internal]
+            if self.listener.internal:
+                return self.turns.brokers
+            self._share = self.turns.new_share(ClientKey(self.peer[0], self.principal, self.client_id))
+        return self._share
+
+    def _wait_for_turn(self, work: Callable[[], None]) -> None:
+        self._blocked |= YIELDED
+        self.turns.wait(self._find_share(), partial(self._take_turn, work))
+
+    def _take_turn(self, work: Callable[[], None]) -> None:
+        """Call `work` and watch the socket again. While YIELDED is set, exactly one such call is outstanding."""
+        self._blocked &= ~YIELDED
+        if self._blocked & (DRAINING | CLOSING):
+            return
+        try:
+            work()
+            if not self._reading and not self._blocked & ~MUTED:
+                self.start()
+        except Exception as error:  # noqa: BLE001  # only this connection fails
+            self.fail(error)
+
     # --- reading --------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
         try:
+            if self.turns.is_contended and not self._blocked:
+                self._wait_for_turn(self._read)
+                return
             inbox = self._inbox
             if self._blocked or inbox.end or inbox.expects_large or self._pool.short:
                 self._read()
@@ -396,11 +448,13 @@ class Connection:
         if self._pool.full and not self._inbox.holding:
             self._wait_for_memory(0)
             return
+        started_at = self._hub.now()
         try:
             received = self._inbox.receive(self._stream)
         except OSError as error:
             self._on_receive_error(error)
         else:
+            self.turns.spend(self._hub.now() - started_at)
             self._on_received(received)
 
     def _on_receive_error(self, error: OSError) -> None:
@@ -426,7 +480,7 @@ class Connection:
             if response is HOLD:
                 self._blocked |= HELD
                 self._inbox.adopt_shared(received)
-                self._end_burst(0)
+                self._end_burst(0, arrived)
                 self._settle(0, 0, fresh=False)
                 return
             if response is not None:
@@ -434,7 +488,7 @@ class Connection:
                 self._measure(response, frame[1], 1, arrived)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             self._reject_request(error)
-        self._end_burst(1)
+        self._end_burst(1, arrived)
         if self._outbox.size or self._queued_bytes or self._blocked > MUTED:
             self._flush()
         if hub.unflushed:
@@ -443,26 +497,20 @@ class Connection:
             self._tear_down(*self._closing_reason)
 
     def _burst(self) -> None:
-        """Handle the complete frames in the inbox, then send the ready responses of all connections.
+        """Handle the complete frames in the inbox for one turn, then send the ready responses of all connections.
 
         Consecutive requests of one API form a run, whose latency is measured only once.
         """
-        hub = self._hub
-        inbox = self._inbox
-        outbox = self._outbox
-        queue = self._queue
-        handle = hub.handle
+        hub, inbox, outbox, queue = self._hub, self._inbox, self._outbox, self._queue
+        handle, now = hub.handle, hub.now
         max_frame_bytes = self.max_frame_bytes
         max_unsent = hub.max_unsent
-        arrived = hub.now()
+        arrived = now()
+        turn_end = arrived + self.turns.turn_s
         measured: Response | Pending | None = None
         measured_key = -1
-        run_length = 0
-        view = inbox.view
-        position = inbox.start
-        end = inbox.end
-        need = 0
-        handled = 0
+        view, position, end = inbox.view, inbox.start, inbox.end
+        run_length = need = handled = 0
         hub.in_burst = self._bursting = True
         try:
             for handled in hub.burst_range:
@@ -476,6 +524,9 @@ class Connection:
                 stop = position + 4 + size
                 if stop > end:
                     need = stop - position
+                    break
+                if handled and now() > turn_end:
+                    self._wait_for_turn(self._handle_inbox)
                     break
                 response = handle(self, view[position + 4 : stop])
                 # The low byte is enough to tell APIs apart.
@@ -502,13 +553,13 @@ class Connection:
                     break
             else:
                 handled = len(hub.burst_range)
-                self._blocked |= YIELDED
+                self._wait_for_turn(self._handle_inbox)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             handled += 1
             self._reject_request(error)
         finally:
             self._measure(measured, measured_key, run_length, arrived)
-            self._end_burst(handled)
+            self._end_burst(handled, arrived)
         if self._settle(position, need, fresh=handled > 0) and not self._blocked:
             self._read()  # the rest of a large frame has probably arrived already
 
@@ -529,7 +580,7 @@ class Connection:
         else:
             durations.add(self._hub.now() - arrived, requests)
 
-    def _end_burst(self, handled: int) -> None:
+    def _end_burst(self, handled: int, arrived: float) -> None:
         hub = self._hub
         if handled:
             self.requests += handled
@@ -541,10 +592,11 @@ class Connection:
                 hub.log.log(logging.ERROR, "end_of_burst", f"end_of_burst failed for {self}", error=error)
                 self.close("the request handler failed", CloseReason.HANDLER_ERROR)
         hub.in_burst = self._bursting = False
-        self._last_active = hub.now()
+        self._last_active = now = hub.now()
+        self.turns.spend(now - arrived)
 
     def _settle(self, position: int, need: int, *, fresh: bool) -> bool:
-        """Move unhandled bytes out of the shared buffer, send responses, and close or reschedule the connection.
+        """Move unhandled bytes out of the shared buffer, send responses, and close the connection if requested.
 
         Returns whether a large frame was started, in which case the caller should read again immediately.
         """
@@ -573,8 +625,6 @@ class Connection:
         hub.flush()
         if self._blocked & CLOSING:
             self._tear_down(*self._closing_reason)
-        elif self._blocked & YIELDED:
-            hub.wake_later(self)
         return begun
 
     def _is_http(self, view: memoryview, position: int, end: int) -> bool:
@@ -880,16 +930,26 @@ class Connection:
         if self._blocked & flag:
             self._blocked &= ~flag
             if not self._blocked and (self._inbox.end or not self._reading):
+                # The inbox may hold complete frames, so no read may come before `wake`.
+                self._blocked |= YIELDED
                 self._hub.wake_later(self)
+
+    def unmute(self) -> None:
+        """End the pause for a `Pending` that is still incomplete."""
+        if len(self._queue) >= self._hub.limits.max_in_flight_requests:
+            self._block_in_flight()
+        self._unblock(MUTED)
 
     def wake(self) -> None:
         """Resume reading and handling frames after a pause."""
-        self._blocked &= ~YIELDED
-        if self._blocked or self._closed:
+        if self.turns.is_contended and self._inbox.holding:
+            self._wait_for_turn(self._handle_inbox)
+        else:
+            self._take_turn(self._handle_inbox)
+
+    def _handle_inbox(self) -> None:
+        if self._blocked:
             return
-        if not self._reading:
-            self._reading = True
-            self._stream.set_reader(self._on_readable)
         inbox = self._inbox
         if inbox.large and not inbox.complete:
             self._hub.frame_started[self] = self._hub.now()
@@ -996,6 +1056,7 @@ class Hub:
         "receive_buffer",
         "reload",
         "removed",
+        "turns",
         "unauthenticated",
         "unflushed",
         "unsent",
@@ -1013,6 +1074,7 @@ class Hub:
     ) -> None:
         self.loop = loop
         self.now = loop.time
+        self.turns = Turns(loop)
         self.handler = handler
         self.handle = handler.handle
         self.limits = limits
@@ -1085,10 +1147,7 @@ class Hub:
             waking = self._waking
             self._waking = []
             for connection in waking:
-                try:
-                    connection.wake()
-                except Exception as error:  # noqa: BLE001  # only this connection fails
-                    connection.fail(error)
+                connection.wake()
 
     def flush(self) -> None:
         """Send the responses of all connections passed to `flush_later`."""

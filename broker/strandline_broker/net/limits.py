@@ -5,6 +5,8 @@ Reaching a limit applies back-pressure or closes a connection with a logged reas
 
 from __future__ import annotations
 
+import asyncio
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -38,7 +40,7 @@ class Limits:
     max_in_flight_requests: int = 1_000
     """Outstanding requests per connection. At the limit, the connection is paused."""
     max_requests_per_burst: int = 2_000
-    """Requests handled in one burst before other connections are served."""
+    """Requests handled in one burst. The end of the turn (`net.turns`) usually comes first."""
     request_memory_bytes: int = 256 * 1024 * 1024
     """Memory for incomplete and waiting requests (queued.max.request.bytes). At the limit, connections queue for
     memory. One eighth is reserved for small requests, so that large ones cannot block all clients."""
@@ -92,60 +94,137 @@ class Limits:
 
 
 EVICTION_GRACE_S: Final = 2.0
-"""How long an unauthenticated connection is protected from eviction by a new one."""
+"""How long an unauthenticated connection may be idle before a new one can evict it."""
+MAX_PROTECTION_S: Final = 6.0
+"""How long an active one is protected, in its TLS handshake and again in SASL. A trickle of bytes cannot keep a slot."""
+_ADMISSION_INTERVAL_S: Final = 0.005
+_ADMISSIONS_PER_INTERVAL: Final = 16
 
 
 class _Unauthenticated(NamedTuple):
     address: str
     since: float
     close: Callable[[str], None]
+    idle_s: Callable[[], float]
 
 
 class UnauthenticatedConnections:
     """Limits the connections that are in their TLS handshake or not yet authenticated to `limit`.
 
     Any host that can reach the port can open such connections, so they get a small share of all connections, and one
-    address may use half of that share. At the limit, a new connection evicts the oldest. If the oldest is younger than
-    `EVICTION_GRACE_S`, the new connection is rejected instead. A legitimate client authenticates long before it can be
-    evicted. Clients and brokers have separate instances, so neither can lock out the other. Any hashable can identify a
-    connection.
+    address may use half of that share. At the limit, a new connection evicts the oldest one that has stalled. Clients and
+    brokers have separate instances, so neither can lock out the other. Any hashable can identify a connection.
     """
 
-    __slots__ = ("_waiting", "limit")
+    __slots__ = ("_address_counts", "_entries", "limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self._waiting: dict[object, _Unauthenticated] = {}
+        self._entries: dict[object, _Unauthenticated] = {}
+        self._address_counts: Counter[str] = Counter()
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._entries)
+
+    def is_address_full(self, address: str) -> bool:
+        """Return whether an address uses all the slots that it may."""
+        return self._address_counts[address] >= max(1, self.limit // 2)
 
     def make_room(self, address: str, now: float) -> bool:
         """Evict a connection if necessary. Return whether a new connection from `address` can be admitted."""
-        waiting = self._waiting
-        share = max(1, self.limit // 2)
-        candidates = (
-            [connection for connection, entry in waiting.items() if entry.address == address]
-            if len(waiting) >= share
-            else []
-        )
-        if len(candidates) < share:
-            if len(waiting) < self.limit:
+        count, is_address_full = len(self), self.is_address_full(address)
+        if count < self.limit and not is_address_full:
+            return True
+        for connection, entry in self._entries.items():
+            age_s = now - entry.since
+            if age_s < EVICTION_GRACE_S:
+                break  # all further entries are younger
+            if is_address_full and entry.address != address:
+                continue
+            if age_s >= MAX_PROTECTION_S or entry.idle_s() >= EVICTION_GRACE_S:
+                self.forget(connection)
+                entry.close(
+                    f"stalled as one of {count} unauthenticated connections (max_connections_before_login)"
+                )
                 return True
-            candidates = [next(iter(waiting))]
-        oldest = waiting[candidates[0]]
-        if now - oldest.since < EVICTION_GRACE_S:
-            return False
-        self.forget(candidates[0])
-        oldest.close(
-            f"evicted as the oldest of {len(waiting) + 1} unauthenticated connections (max_connections_before_login)"
-        )
-        return True
+        return False
 
-    def add(self, connection: object, address: str, now: float, close: Callable[[str], None]) -> None:
-        """Track a connection. If it is evicted, `close` is called with the reason."""
-        self._waiting[connection] = _Unauthenticated(address, now, close)
+    def add(
+        self,
+        connection: object,
+        address: str,
+        now: float,
+        close: Callable[[str], None],
+        idle_s: Callable[[], float],
+    ) -> None:
+        """Track a connection. `close` evicts it, and `idle_s` returns how long the broker has been waiting for it."""
+        self.forget(connection)
+        self._entries[connection] = _Unauthenticated(address, now, close, idle_s)
+        self._address_counts[address] += 1
 
     def forget(self, connection: object) -> None:
         """Stop tracking a connection that has authenticated or closed."""
-        self._waiting.pop(connection, None)
+        entry = self._entries.pop(connection, None)
+        if entry is not None:
+            self._address_counts[entry.address] -= 1
+            if not self._address_counts[entry.address]:
+                del self._address_counts[entry.address]
+
+
+class LoginQueue:
+    """New connections that wait, unread, for a slot in `UnauthenticatedConnections`. Addresses are admitted in rotation.
+
+    The queue holds `capacity` connections, and one address may use half of it.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, slots: UnauthenticatedConnections, capacity: int
+    ) -> None:
+        self._loop = loop
+        self._slots = slots
+        self._capacity = capacity
+        self._by_address: dict[str, deque[Callable[[], None]]] = {}
+        self._count = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def admit(self, address: str, start: Callable[[], None]) -> bool:
+        """Call `start` as soon as a slot is free. Return False if the queue is full."""
+        if not self._count and self._slots.make_room(address, self._loop.time()):
+            start()
+            return True
+        if self._count >= self._capacity or len(self._by_address.get(address, ())) >= self._capacity // 2:
+            return False
+        self._by_address.setdefault(address, deque()).append(start)
+        self._count += 1
+        if self._timer is None:
+            self._timer = self._loop.call_later(_ADMISSION_INTERVAL_S, self._admit_waiting)
+        return True
+
+    def _admit_waiting(self) -> None:
+        self._timer = (
+            self._loop.call_later(_ADMISSION_INTERVAL_S, self._admit_waiting) if self._count else None
+        )
+        for _ in range(_ADMISSIONS_PER_INTERVAL):
+            address = self._make_room()
+            if address is None:
+                break
+            waiting = self._by_address.pop(address)
+            start = waiting.popleft()
+            self._count -= 1
+            if waiting:
+                self._by_address[address] = waiting
+            start()
+
+    def _make_room(self) -> str | None:
+        """Return the next address for which a slot is free or could be freed."""
+        for address in self._by_address:
+            if self._slots.make_room(address, self._loop.time()):
+                return address
+            if not self._slots.is_address_full(address):
+                break  # there is no slot for any address
+        return None
+
+    def stop(self) -> None:
+        """Admit none of the waiting connections. The caller closes them."""
+        if self._timer is not None:
+            self._timer.cancel()

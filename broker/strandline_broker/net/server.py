@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 
 from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.net.connection import Connection, Hub, Listener, Reload, RequestHandler
-from strandline_broker.net.limits import Limits
+from strandline_broker.net.limits import Limits, LoginQueue
 from strandline_broker.net.metrics import CloseReason, NetMetrics
 from strandline_broker.net.tls import (
     LoadedFiles,
@@ -80,11 +80,18 @@ class Server:
         self._network = network
         self._loop = asyncio.get_running_loop()
         self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit, reload)
+        self.turns = self._hub.turns
         self._open: dict[str, _Open] = {}
         # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
         self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}
         self._waiting: dict[Stream, tuple[Listener, asyncio.TimerHandle]] = {}
         self._next_begin = 0.0
+        # The streams in `_login_queues`. No file descriptors are reserved for a queue on the inter-broker listener.
+        self._queued: dict[Stream, Listener] = {}
+        self._login_queues = {
+            internal: LoginQueue(self._loop, slots, capacity=0 if internal else 2 * slots.limit)
+            for internal, slots in self._hub.unauthenticated.items()
+        }
         self._scratch: TlsScratch | None = None
         # Open client connections including handshakes, in total and per address.
         self._clients = 0
@@ -189,12 +196,20 @@ class Server:
 
     def _begin(self, entry: _Open, stream: Stream) -> None:
         listener = entry.listener
-        if entry.tls is not None or entry.connected is not None:
-            unauthenticated = self._hub.unauthenticated[listener.internal]
-            if not unauthenticated.make_room(stream.peer[0], self._loop.time()):
-                text = f"too many unauthenticated connections: {len(unauthenticated)} (max_connections_before_login)"
-                self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
-                return
+        if entry.tls is None and entry.connected is None:
+            self._serve(entry, Connection(self._hub, stream, listener))
+            return
+        self._queued[stream] = listener
+        if not self._login_queues[listener.internal].admit(
+            stream.peer[0], lambda: self._start_login(entry, stream)
+        ):
+            del self._queued[stream]
+            count = len(self._hub.unauthenticated[listener.internal])
+            text = f"too many unauthenticated connections: {count} (max_connections_before_login)"
+            self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
+
+    def _start_login(self, entry: _Open, stream: Stream) -> None:
+        listener = self._queued.pop(stream)
         if entry.tls is None:
             self._serve(entry, Connection(self._hub, stream, listener))
         else:
@@ -283,9 +298,9 @@ class Server:
                 self._fail_handshake(listener, stream, text, is_authentication=is_certificate_failure(error))
 
         self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
-        unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up)
+        unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up, stream.handshake_idle_s)
         try:
-            stream.handshake(done)
+            stream.handshake_in_turns(done, self.turns, internal=listener.internal)
         except OSError as error:
             done(error)
 
@@ -368,6 +383,11 @@ class Server:
         for stream, (listener, timer) in [*self._handshakes.items(), *self._waiting.items()]:
             timer.cancel()
             self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down")
+        for queue in self._login_queues.values():
+            queue.stop()
+        for stream, listener in self._queued.items():
+            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down")
+        self._queued.clear()
         self._handshakes.clear()
         self._waiting.clear()
         for connection in list(self._hub.connections):

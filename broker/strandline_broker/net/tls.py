@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from strandline_broker.net.connection import is_tls
+from strandline_broker.net.turns import Turns
 from strandline_broker.seams.disk import Buffer, File
 from strandline_broker.seams.network import Address, Stream
 
@@ -53,6 +54,8 @@ def server_context(config: TlsConfig) -> ssl.SSLContext:
     """Load the files. Raises OSError (including ssl.SSLError) if they are missing or do not match."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # One ticket is enough to resume a session, and each further one adds to the cost of every handshake.
+    context.num_tickets = 1
     context.load_cert_chain(config.cert_path, config.key_path)
     if config.client_ca_path is not None:
         context.verify_mode = ssl.CERT_REQUIRED if config.client_required else ssl.CERT_OPTIONAL
@@ -156,6 +159,7 @@ class TlsStream:
         "_cipher",
         "_closed",
         "_handshake_done",
+        "_idle_since",
         "_incoming",
         "_loop",
         "_outgoing",
@@ -194,6 +198,8 @@ class TlsStream:
         self._handshake_done: Callable[[OSError | None], None] | None = None
         self._again: asyncio.Handle | None = None
         self._started = False
+        # When the last step of the handshake ran, or None while the next one waits for its turn.
+        self._idle_since: float | None = loop.time()
         self._watching = False
         self._closed = False
         self.peer: Address = raw.peer
@@ -224,6 +230,34 @@ class TlsStream:
         self._raw.set_reader(self._on_handshake)
         if not self._server_side:
             self._on_handshake()
+
+    def handshake_in_turns(
+        self, done: Callable[[OSError | None], None], turns: Turns, *, internal: bool
+    ) -> None:
+        """Like `handshake`, for the server side. Each step takes a turn."""
+        self._handshake_done = done
+        self._raw.set_reader(lambda: self._on_handshake_readable(turns, internal=internal))
+
+    def _on_handshake_readable(self, turns: Turns, *, internal: bool) -> None:
+        def take_turn() -> None:
+            if not self._closed:
+                self._idle_since = self._loop.time()
+                self._on_handshake()
+                if self._handshake_done is not None:
+                    self.handshake_in_turns(self._handshake_done, turns, internal=internal)
+
+        if turns.is_contended:
+            self._idle_since = None
+            self._raw.set_reader(None)
+            shares = turns.logins if self._started else turns.hellos
+            turns.wait(shares[internal], take_turn)
+        else:
+            self._idle_since = self._loop.time()
+            turns.run_now(self._on_handshake)
+
+    def handshake_idle_s(self) -> float:
+        """Return how long `handshake_in_turns` has been waiting for the client."""
+        return 0.0 if self._idle_since is None else self._loop.time() - self._idle_since
 
     def _on_handshake(self) -> None:
         error: OSError | None = None

@@ -2,12 +2,13 @@
 
 Under many small clients, most passes of the loop serve one request, so the cost of a pass adds to every request. This loop
 runs callbacks in asyncio's order: those that are scheduled, then those of ready sockets, then the timers that are due. It
-differs in four ways:
+differs in five ways:
 
 - The callbacks of `add_reader` are called directly, without a handle and without a context of their own.
 - Scheduled callbacks run before the poll instead of after it, so a response that a request triggers costs no extra poll.
 - Timers are ordered by tuples, which Python compares without calling a method.
 - Other threads wake the loop through an eventfd, which takes one system call to reset.
+- A reader can be paused, which costs far less than removing and adding it. Under overload, every turn needs a pause.
 
 The class overrides private members of asyncio, so `new_event_loop` uses it only on the Python versions that it was tested
 with. Tests and the simulator run the same broker on other loops, so no code may depend on these differences.
@@ -62,6 +63,8 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         self._wait = selector.wait
         self._keys = selector.get_map()
         self._readers: dict[Any, Callable[[], object]] = {}
+        self._set_paused = selector.set_paused
+        self._paused_readers: dict[int, Callable[[], object]] = {}
         # A heap of (time, sequence number, handle). A cancelled timer stays until it is first or is purged.
         self._timers: list[tuple[float, int, Any]] = []
         self._sequence = itertools.count()
@@ -84,7 +87,21 @@ class BrokerLoop(asyncio.SelectorEventLoop):
     def remove_reader(self, fd: Any) -> bool:
         """Stop calling the reader of `fd`, even if `fd` is ready in the current pass."""
         self._readers.pop(_number_of(fd), None)
+        self._paused_readers.pop(_number_of(fd), None)
         return super().remove_reader(fd)
+
+    def pause_reader(self, fd: int) -> None:
+        """Stop calling the reader of `fd`, which has no writer. Only `resume_reader` or `remove_reader` may follow."""
+        self._set_paused(fd, is_paused=True)
+        self._paused_readers[fd] = self._readers.pop(fd)
+
+    def resume_reader(self, fd: int, callback: Callable[[], object]) -> None:
+        """End a pause, and call `callback` whenever `fd` is readable."""
+        self._set_paused(fd, is_paused=False)
+        if self._paused_readers.pop(fd) == callback:
+            self._readers[fd] = callback
+        else:
+            self.add_reader(fd, callback)
 
     def call_soon(
         self, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
@@ -131,6 +148,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         """Close the loop and discard all callbacks."""
         super().close()
         self._readers.clear()
+        self._paused_readers.clear()
         self._timers.clear()
 
     def _run_once(self) -> None:
@@ -160,7 +178,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
     def _run_handles(self, fd: int, mask: int) -> None:
         """Run the reader and the writer that asyncio has registered for `fd`. An error or a hang-up wakes both."""
         key: selectors.SelectorKey | None = self._keys.get(fd)
-        if key is not None:
+        if key is not None and fd not in self._paused_readers:
             for handle, is_ready in zip(key.data, (mask & ~POLLOUT, mask & ~POLLIN), strict=True):
                 if is_ready and handle is not None and not handle._cancelled:
                     handle._run()

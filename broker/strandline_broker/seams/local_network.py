@@ -14,11 +14,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from strandline_broker.seams.disk import Buffer, File
+from strandline_broker.seams.event_loop import BrokerLoop
 from strandline_broker.seams.network import Address, Stream
 
 _log = logging.getLogger(__name__)
 
-_ACCEPTS_PER_WAKEUP = 64
+# Setting up this many connections takes about as long as one turn (`net.turns`).
+_ACCEPTS_PER_WAKEUP = 16
 _COPY_CHUNK_BYTES = 256 * 1024
 _MSG_MORE: int = getattr(socket, "MSG_MORE", 0)
 # Temporary resource shortages of accept(2). Accepting pauses and then resumes.
@@ -50,7 +52,7 @@ def _plain_address(address: Any) -> Address:
 class LocalStream:
     """A connected TCP socket. `recv_into` is the socket's own method, which saves a Python call on every read."""
 
-    __slots__ = ("_fd", "_loop", "_reading", "_sock", "_writing", "peer", "recv_into", "unsent")
+    __slots__ = ("_fd", "_loop", "_paused_in", "_reading", "_sock", "_writing", "peer", "recv_into", "unsent")
 
     def __init__(self, sock: socket.socket, peer: Address, loop: asyncio.AbstractEventLoop) -> None:
         self._sock = sock
@@ -58,6 +60,8 @@ class LocalStream:
         self._loop = loop
         self._reading = False
         self._writing = False
+        # The loop, while it keeps this socket's reader registered but paused.
+        self._paused_in: BrokerLoop | None = None
         self.peer = peer
         self.unsent = 0
         self.recv_into: Callable[[memoryview], int] = sock.recv_into
@@ -84,16 +88,29 @@ class LocalStream:
 
     def set_reader(self, callback: Callable[[], None] | None, /) -> None:
         """See `Stream.set_reader`."""
-        if callback is not None:
+        if self._paused_in is not None:
+            if callback is not None:
+                self._paused_in.resume_reader(self._fd, callback)
+                self._paused_in = None
+        elif callback is not None:
             self._loop.add_reader(self._fd, callback)
             self._reading = True
-        elif self._reading:
+        elif self._reading and not self._writing and isinstance(self._loop, BrokerLoop):
+            self._loop.pause_reader(self._fd)
+            self._paused_in = self._loop
+        else:
+            self._remove_reader()
+
+    def _remove_reader(self) -> None:
+        if self._reading:
             self._loop.remove_reader(self._fd)
-            self._reading = False
+            self._reading, self._paused_in = False, None
 
     def set_writer(self, callback: Callable[[], None] | None, /) -> None:
         """See `Stream.set_writer`."""
         if callback is not None:
+            if self._paused_in is not None:
+                self._remove_reader()
             self._loop.add_writer(self._fd, callback)
             self._writing = True
         elif self._writing:
@@ -111,7 +128,7 @@ class LocalStream:
         """See `Stream.close`."""
         if self._fd < 0:
             return
-        self.set_reader(None)
+        self._remove_reader()
         self.set_writer(None)
         self._fd = -1
         try:

@@ -16,6 +16,9 @@ from typing import NamedTuple
 
 from strandline_broker.seams import system
 
+# Only Linux's `select` module defines these two.
+_EPOLLIN = 1
+_EPOLLONESHOT = 1 << 30
 _MAX_EVENTS = 512
 _MAX_WAIT_S = 3600.0
 """epoll rejects a timeout of over 24 days."""
@@ -69,6 +72,12 @@ class TimedSelector(selectors.DefaultSelector):
         now = self._monotonic()
         self._waited_s += now - started_at
         return events, now
+
+    def set_paused(self, fd: int, *, is_paused: bool) -> None:
+        """Stop or resume the events of a descriptor that is registered only for reading."""
+        assert self._epoll is not None, "the caller has checked that the system has epoll"
+        # epoll reports a hang-up even with an empty mask. With EPOLLONESHOT, it does so only once.
+        self._epoll.modify(fd, _EPOLLONESHOT if is_paused else _EPOLLIN)
 
     def close(self) -> None:
         """Release the descriptors."""

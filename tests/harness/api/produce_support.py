@@ -26,12 +26,19 @@ VERSION = 9
 
 class Connection:
     listener = SimpleNamespace(internal=False, name="C")
+    turns = SimpleNamespace(turn_s=0.05)
 
     def __init__(self) -> None:
         self.closed = ""
 
     def close(self, reason: str) -> None:
         self.closed = reason
+
+    def resume(self) -> None:
+        pass
+
+    async def run_in_turn(self, work) -> None:
+        work()
 
 
 class Bench:

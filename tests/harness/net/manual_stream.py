@@ -34,6 +34,10 @@ class ManualLoop:
 
     def run(self) -> None:
         while self._soon:
+            self.run_once()
+
+    def run_once(self) -> None:
+        for _ in range(len(self._soon)):
             callback, arguments = self._soon.popleft()
             callback(*arguments)
 
@@ -80,6 +84,14 @@ class PieceStream:
 
     def close(self) -> None:
         self.closed = True
+
+    def add(self, piece: bytes) -> None:
+        self._pieces.append(memoryview(piece))
+
+    def poll(self) -> None:
+        """Call the reader once if the stream is readable."""
+        if self._pieces and self.reader is not None and not self.closed:
+            self.reader()
 
     def feed(self, loop: ManualLoop) -> None:
         """Call the reader until all chunks are consumed or reading is paused."""

@@ -13,6 +13,7 @@ from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import KEPT, KEPT_TOPIC, BucketDamage
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
 from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
@@ -90,6 +91,7 @@ _DAMAGE = fixed_schedule(
 )
 _LOAD = fixed_schedule(
     step(0.5, "overload", broker=0),
+    step(1.0, "contend", lasts=6.0),
     step(3.0, "evict-pages", times=12, seed=1),
     step(9.0, "suspend", lasts=0.5, delays=[0.0, 1.0, 0.0]),
 )
@@ -117,6 +119,6 @@ EXAMPLES = {
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
-    "load": Example((Balancing,), _LOAD),
+    "load": Example((Balancing, Contention), _LOAD),
     "letters": Example((DeadLetters,), SHARE_MUTANTS["archived-without-letter"].schedule),
 }

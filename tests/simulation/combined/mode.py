@@ -16,6 +16,7 @@ from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
@@ -76,6 +77,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Points,
     Suspension,
     Balancing,
+    Contention,
     OldVolumes,
     OldStore,
     Records,

@@ -193,7 +193,9 @@ class Crowd:
             return False
         number = self._number
         self._number += 1
-        self.unauthenticated.add(number, address, now, lambda _: self.closed.append(number))
+        self.unauthenticated.add(
+            number, address, now, lambda _: self.closed.append(number), lambda: EVICTION_GRACE_S
+        )
         return True
 
 

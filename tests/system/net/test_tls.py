@@ -370,3 +370,24 @@ def test_log_lines_of_tls_clients_on_plain_listeners(
     with caplog.at_level(logging.WARNING):
         run(scenario)
     assert "check security.protocol" in caplog.text
+
+
+def test_handshakes_wait_for_a_slot_and_for_their_turns(
+    authority: Authority, config: TlsConfig, monkeypatch
+) -> None:
+    async def scenario() -> None:
+        async with serving(tls=config, max_connections_before_login=4) as here:
+            monkeypatch.setattr(
+                type(here.server.turns),
+                "is_contended",
+                property(lambda _: True, lambda *_: None),
+                raising=False,
+            )
+            clients = await asyncio.gather(*(TlsClient.connect(here.port, authority) for _ in range(6)))
+            for client in clients:
+                for body in (b"e", b"e" * 300_000):
+                    assert await client.ask(body) == body
+                await client.close()
+            assert here.server.metrics.closed[CloseReason.LOGIN_LIMIT] == 0
+
+    run(scenario)

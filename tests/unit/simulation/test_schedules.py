@@ -94,7 +94,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
     operations = {"delete-topic", "delete-oldest", "move", "scale", "elect-preferred"}
     features = {"change-policy", "flush", "pause-member", "set-acls", "start-members", "long-outage"}
     features |= {"damage-object", "corrupt-upload", "misread-segment", "lose-cluster"}
-    features |= {"flip-batches", "flip-file", "hang-disk", "evict-pages", "suspend", "overload"}
+    features |= {"flip-batches", "flip-file", "hang-disk", "evict-pages", "suspend", "overload", "contend"}
     shares = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset"}
     shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
     shares |= {"add-dead-letters", "block-dead-letters"}

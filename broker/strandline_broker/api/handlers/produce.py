@@ -25,12 +25,13 @@ A *burst* is the set of frames from one socket read. Each frame *stages* its bat
 sequences and assigns offsets in place. At the end of the burst, each affected partition is written with one system call. A
 write is acknowledged immediately (page cache) or when the flusher reports its sync.
 
-A task stages three kinds of batches later: those whose records must be validated in a thread, those of a burst that has
-used up its time, and the first batch of a transaction in a partition, which must be verified with the coordinator. The
-connection is muted until the response, which preserves the order of its batches.
+A task stages three kinds of batches later: those whose records must be validated in a thread, those of a request that has
+taken a whole turn (`net.turns`), and the first batch of a transaction in a partition, which must be verified with the
+coordinator. The connection is muted until they are written, which preserves the order of its batches.
 
-While the deferred batches fill `MAX_LATE_BYTES`, every new request is held before any of its batches is staged. Its
-connection pauses, and its frame stays in the network layer's request memory. A rejection would lose or reorder records.
+While the deferred batches fill `MAX_LATE_BYTES`, a request that would add to them is held before any of its batches is
+staged. Its connection pauses, and its frame stays in the network layer's request memory. A rejection would lose or reorder
+records. Transactions may fill only half of the limit, so an unavailable coordinator holds no other producer.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
-from collections import Counter
+from collections import Counter, deque
 from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING
@@ -52,9 +53,14 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog, note_reached
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.producers import IS_OPEN
-from strandline_broker.log.validate import DeepValidationRequiredError, validate_records
+from strandline_broker.log.validate import (
+    DeepValidationRequiredError,
+    validate_client_batch,
+    validate_records,
+)
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.turns import LONE_TURN_S
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
@@ -72,7 +78,7 @@ from strandline_broker.wire.produce import (
 from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Container, Mapping, Sequence
 
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.brokers import BrokerAddress
@@ -94,11 +100,7 @@ logger = logging.getLogger(__name__)
 
 _NO_ERRORS: Mapping[str | bytes, KafkaError] = {}
 MAX_LATE_BYTES = 64 << 20
-"""Requests wait while the deferred batches of all clients have this size. The last admitted request may exceed it."""
-_BURST_S = 0.05
-"""How long one connection's batches are validated before others get a turn. A few bytes can take a millisecond."""
-_TURN_S = 0.002
-"""The same for the batches that were deferred."""
+"""The limit on the deferred batches of all clients. The last admitted request may exceed it."""
 _VALIDATION_GRACE_S = 1.0
 """Validation may exceed the request's timeout by this much, because some clients send 0 unless they use acks=all."""
 _INVALID_BATCH_ERRORS = frozenset(
@@ -189,10 +191,11 @@ class _DeferredBatch:
     """A batch that is staged after its burst.
 
     `config` is set if a thread must validate the records against that topic configuration. `verification` is set if the
-    batch belongs to a transaction, which may be new to this partition.
+    batch belongs to a transaction, which may be new to this partition. The thread sets `validated` to the batch to store.
+    `error` is the reason for which the thread or the coordinator rejected the batch.
     """
 
-    __slots__ = ("batch", "config", "key", "partition", "row", "verification")
+    __slots__ = ("batch", "config", "error", "key", "partition", "row", "validated", "verification")
 
     def __init__(
         self,
@@ -209,6 +212,12 @@ class _DeferredBatch:
         self.batch = batch
         self.config = config
         self.verification = verification
+        self.validated: memoryview | None = None
+        self.error: KafkaError | None = None
+
+    @property
+    def needs_thread(self) -> bool:
+        return self.config is not None and self.validated is None and self.error is None
 
 
 class ProduceHandler:
@@ -229,8 +238,6 @@ class ProduceHandler:
         """Without a `gate`, transactions cannot be verified and transactional producers are rejected."""
         self.failures = Failures()
         self._gate = gate
-        # When the current burst has used up its time, or 0 between bursts.
-        self._burst_deadline = 0.0
         self._access = access
         self._quotas = quotas
         self._replicas = replicas
@@ -247,14 +254,14 @@ class ProduceHandler:
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
         self._deferred_bytes = 0
-        # The connections that wait for `_deferred_bytes` to drop, in order of arrival.
+        # The part of `_deferred_bytes` that belongs to transactions.
+        self._transactional_bytes = 0
+        # The connections whose next request waits for `_deferred_bytes` to drop, in order of arrival.
         self._held_connections: dict[Connection, None] = {}
         self._deferred_tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
         """Stage one request for `end_of_burst` to write. Return HOLD to wait for memory, leadership or a quota."""
-        if self._deferred_bytes >= MAX_LATE_BYTES:
-            return self._hold_for_memory(connection)
         request = decode_produce(frame, header.body_offset, header.api_version)
         acks, topic_errors = request.acks, _NO_ERRORS
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
@@ -266,15 +273,19 @@ class ProduceHandler:
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
         now, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        turn_end = now + connection.turns.turn_s
+        if (self._deferred_bytes or self._held_connections) and not self._admit(connection, request):
+            if self._hold_if_deferring(connection, request, header.api_version, topic_errors):
+                return HOLD
+            turn_end = inf  # the request is known to be short
         operation = ProduceOperation(header.api_version, header.correlation_id, acks, now + timeout_s)
         deferred: list[_DeferredBatch] = []
-        any_rejected, pressure = False, self._pressure
+        pressure = self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
             if self._quotas.on_produce and self._quotas.holds(connection, Limit.PRODUCE):
                 return HOLD
             self._paced = connection
             self._paced_bytes += len(frame)
-        self._burst_deadline = burst_deadline = self._burst_deadline or now + _BURST_S
         for key, parts in request.topics:
             rows: list[ProduceResult] = []
             operation.topics.append((key, rows))
@@ -299,7 +310,7 @@ class ProduceHandler:
                         raise pressure.reject_batch()
                     verification = _verify(partition, records, header.api_version) if transactional else None
                     is_unverified = verification is not None and verification is not IS_OPEN
-                    if is_unverified or self._clock.monotonic() > burst_deadline:
+                    if is_unverified or self._clock.monotonic() > turn_end:
                         self._defer(deferred, partition, key, row, records, None, verification)
                         continue
                     try:
@@ -308,31 +319,75 @@ class ProduceHandler:
                         self._defer(deferred, partition, key, row, records, required.config, verification)
                         continue
                 except KafkaError as error:
-                    any_rejected = True
                     self._reject(connection, operation, key, row, error, partition)
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
                 if first:
                     self._dirty.append(partition)
-        if any_rejected and acks == 0:
-            # As in Kafka, closing the connection is the only way to report an error with acks=0.
-            connection.close("an acks=0 produce request was rejected")
         return self._staged(connection, operation, deferred, request.transactional_id)
 
-    def _hold_for_memory(self, connection: Connection) -> Pending:
+    def _admit(self, connection: Connection, request: ProduceRequest) -> bool:
+        """Return whether there is memory to defer a request's batches. If so, its connection is no longer held."""
+        if self._deferred_bytes >= MAX_LATE_BYTES:
+            return False
+        if request.transactional_id is not None and self._transactional_bytes >= MAX_LATE_BYTES / 2:
+            return False
+        self._held_connections.pop(connection, None)
+        return True
+
+    def _hold_if_deferring(
+        self,
+        connection: Connection,
+        request: ProduceRequest,
+        version: int,
+        topic_errors: Container[str | bytes],
+    ) -> bool:
+        """Hold a request that would defer a batch, and return whether it is held."""
+        if connection not in self._held_connections and not self._would_defer(request, version, topic_errors):
+            return False
         note_reached(
             "batches_to_look_into",
-            "producers are paused, because too many batches await record validation or transaction verification",
+            "some producers are paused, because too many batches await record validation or transaction verification",
         )
         self._held_connections[connection] = None
-        return HOLD
+        return True
+
+    def _would_defer(
+        self, request: ProduceRequest, version: int, topic_errors: Container[str | bytes]
+    ) -> bool:
+        """Validate a request without staging it. Return whether it needs the thread, a coordinator or several turns."""
+        turn_end = self._clock.monotonic() + LONE_TURN_S
+        transactional = request.transactional_id is not None
+        for key, parts in request.topics:
+            topic = self._replicas.by_key.get(key)
+            if topic is None or topic.internal or key in topic_errors:
+                continue
+            for index, records in parts:
+                partition = topic.partitions.get(index)
+                if partition is None or records is None:
+                    continue
+                try:
+                    verification = _verify(partition, records, version) if transactional else None
+                    if verification not in (None, IS_OPEN) or self._clock.monotonic() > turn_end:
+                        return True
+                    copy = memoryview(bytearray(records))  # validation changes timestamps in place
+                    validate_client_batch(
+                        copy, partition.log.config, self._clock.now_ms(), None, verification
+                    )
+                except DeepValidationRequiredError:
+                    return True
+                except KafkaError:
+                    continue  # staging reports the error
+        return False
 
     def _release_memory(self, deferred: list[_DeferredBatch]) -> None:
-        self._deferred_bytes -= sum(len(batch.batch) for batch in deferred)
+        for batch in deferred:
+            self._deferred_bytes -= len(batch.batch)
+            if batch.verification is not None:
+                self._transactional_bytes -= len(batch.batch)
         if self._deferred_bytes < MAX_LATE_BYTES:
-            connections, self._held_connections = self._held_connections, {}
-            for connection in connections:
+            for connection in self._held_connections:
                 connection.resume()
 
     def connection_lost(self, connection: Connection) -> None:
@@ -410,6 +465,8 @@ class ProduceHandler:
     ) -> None:
         """Copy a batch to a request's `deferred`."""
         self._deferred_bytes += len(records)
+        if verification is not None:
+            self._transactional_bytes += len(records)
         deferred.append(
             _DeferredBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
         )
@@ -422,31 +479,26 @@ class ProduceHandler:
         transactional_id: str | None,
     ) -> None:
         """Verify, stage and write the deferred batches of a request in order."""
-        errors: Mapping[Partition, KafkaError] = {}
         try:
             if transactional_id is not None:
                 errors = await self._verify_with_coordinator(operation, deferred, transactional_id)
-            turn_end = self._clock.monotonic() + _TURN_S
-            for batch in deferred:
-                if self._clock.monotonic() > turn_end:
-                    await asyncio.sleep(0)
-                    turn_end = self._clock.monotonic() + _TURN_S
-                try:
-                    if batch.partition in errors:
-                        raise errors[batch.partition]
-                    await self._validate_and_stage(operation, batch)
-                except KafkaError as error:
-                    self._reject(connection, operation, batch.key, batch.row, error, batch.partition)
-                    if operation.acks == 0:
-                        connection.close("an acks=0 produce request was rejected")
-                    operation.partition_done(batch.row)
+                for batch in deferred:
+                    batch.error = errors.get(batch.partition)
+            remaining = deque(deferred)
+            while remaining:
+                if remaining[0].needs_thread:
+                    await self._validate_in_thread(operation, remaining[0])
+                await connection.run_in_turn(
+                    partial(self._stage_for_one_turn, connection, operation, remaining)
+                )
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
             logger.exception("staging batches for %r failed", deferred[0].partition)
             connection.close("staging a batch failed")
         finally:
-            # The held connections resume before the response unmutes this one, so that it cannot starve them.
+            # The held connections resume before this one, so that it cannot starve them.
             self._release_memory(deferred)
+            operation.unmute()
             operation.partition_done(_NO_ROW)
 
     async def _verify_with_coordinator(
@@ -486,29 +538,54 @@ class ProduceHandler:
                 )
         return errors
 
-    async def _validate_and_stage(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
-        partition = deferred.partition
+    def _check_deadline(self, operation: ProduceOperation) -> None:
         # A producer with acks=0 never retries, so a timeout would lose its records.
-        deadline = operation.deadline + _VALIDATION_GRACE_S if operation.acks else inf
-        while True:
-            now_ms = self._clock.now_ms()
-            batch = deferred.batch
-            if deferred.config is not None and self._clock.monotonic() < deadline:
-                batch = await in_thread(partial(validate_records, batch, deferred.config, now_ms))
-            if self._clock.monotonic() >= deadline:
-                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
+        if operation.acks and self._clock.monotonic() >= operation.deadline + _VALIDATION_GRACE_S:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
+
+    async def _validate_in_thread(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
+        assert deferred.config is not None, "the caller has checked `needs_thread`"
+        try:
+            self._check_deadline(operation)
+            validate = partial(validate_records, deferred.batch, deferred.config, self._clock.now_ms())
+            deferred.validated = await in_thread(validate)
+        except KafkaError as error:
+            deferred.error = error
+
+    def _stage_for_one_turn(
+        self, connection: Connection, operation: ProduceOperation, remaining: deque[_DeferredBatch]
+    ) -> None:
+        """Write or reject batches from the start of `remaining`, until the turn ends or a batch needs the thread."""
+        turn_end = self._clock.monotonic() + connection.turns.turn_s
+        while remaining and not remaining[0].needs_thread:
+            batch = remaining[0]
             try:
-                partition.stage(
-                    operation, deferred.row, batch, now_ms, deferred.config, deferred.verification
-                )
+                self._write_deferred(operation, batch)
             except DeepValidationRequiredError as required:
                 # The batch needs the thread after all, or the topic's configuration has changed.
-                deferred.config = required.config
-                continue
-            operation.partitions.append(partition)
-            if partition.commit():
-                partition.log.sync_soon()
-            return
+                batch.config = required.config
+                return
+            except KafkaError as error:
+                self._reject(connection, operation, batch.key, batch.row, error, batch.partition)
+                operation.partition_done(batch.row)
+            finally:
+                # Neither a converted batch nor an error's traceback counts towards `MAX_LATE_BYTES`.
+                batch.validated = batch.error = None
+            remaining.popleft()
+            if self._clock.monotonic() > turn_end:
+                return
+
+    def _write_deferred(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
+        if deferred.error is not None:
+            raise deferred.error
+        self._check_deadline(operation)
+        partition, batch = deferred.partition, deferred.validated or deferred.batch
+        partition.stage(
+            operation, deferred.row, batch, self._clock.now_ms(), deferred.config, deferred.verification
+        )
+        operation.partitions.append(partition)
+        if partition.commit():
+            partition.log.sync_soon()
 
     def _reject(
         self,
@@ -526,6 +603,9 @@ class ProduceHandler:
         leader = None
         if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
             leader = self._hint_at_leader(connection, operation, key, row.index)
+        if operation.acks == 0:
+            # As in Kafka, closing the connection is the only way to report an error with acks=0.
+            connection.close("an acks=0 produce request was rejected")
         row.fail(error.code)
         row.rejection = Rejection(error.message or None, error.record_errors, leader)
         if partition is not None and error.code in _INVALID_BATCH_ERRORS:
@@ -550,7 +630,6 @@ class ProduceHandler:
 
     def end_of_burst(self) -> None:
         """Write the staged batches, and respond to the requests that do not have to wait."""
-        self._burst_deadline = 0.0
         if self._dirty:
             dirty = self._dirty
             self._dirty = []

@@ -129,7 +129,7 @@ def test_connections_take_turns_in_the_thread() -> None:
     virtual_run.run(scenario())
 
 
-def test_a_burst_that_has_used_up_its_time_continues_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_request_that_has_used_up_its_turn_continues_later(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         bench = Bench()
         readings = itertools.count(1, 0.03)
@@ -179,5 +179,37 @@ def test_a_held_request_does_not_use_up_the_time_of_the_next_burst(monkeypatch: 
         bench.clock.advance(1)
         bench.send(make_batch(3))
         assert bench.partitions[0].log.end_offset == 3
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("timestamp_type", ["CreateTime", "LogAppendTime"])
+def test_a_full_queue_holds_only_requests_that_need_it(
+    monkeypatch: pytest.MonkeyPatch, timestamp_type: str
+) -> None:
+    async def scenario() -> None:
+        monkeypatch.setattr(produce, "MAX_LATE_BYTES", 1)
+        bench = Bench(LogConfig(message_timestamp_type=timestamp_type))
+        large = make_batch(1, size=2 << 20, compression=Compression.ZSTD)
+        queued = bench.send(large)
+        assert bench.send(make_batch(3)).done
+        assert bench.send(make_batch(3), large) is HOLD
+        assert bench.partitions[0].log.end_offset == 3, "no batch of the held request is staged"
+        await bench.answer(queued)
+        assert [row.base_offset for row in await bench.answer(bench.send(make_batch(3), large))] == [4, 0]
+
+    virtual_run.run(scenario())
+
+
+def test_a_deferred_batch_does_not_mute_its_connection_until_it_is_acknowledged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        bench = Bench()
+        monkeypatch.setattr(type(bench.partitions[0]), "commit", lambda _: False)  # nothing is acknowledged
+        pending = bench.send(many_records(50_000))
+        assert pending.mute
+        await asyncio.sleep(1)
+        assert (pending.mute, pending.done) == (False, False)
 
     virtual_run.run(scenario())

@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 from tests.harness import virtual_run
 from tests.harness.api.produce_support import Bench
-from tests.harness.log.support import NOW_MS, make_batch
+from tests.harness.log.support import NOW_MS, make_batch, many_records
 
+from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.net.connection import HOLD
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import Marker
 from strandline_broker.wire.produce import new_result
@@ -252,5 +254,25 @@ def test_markers_pass_where_a_filling_disk_rejects_producers() -> None:
         assert await outcome(bench, refused) == [(ErrorCode.KAFKA_STORAGE_ERROR, -1)]
         end(bench)
         assert bench.partitions[0].last_stable_offset == 2
+
+    virtual_run.run(scenario())
+
+
+def test_an_unavailable_coordinator_holds_only_new_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        monkeypatch.setattr(produce, "MAX_LATE_BYTES", 2 * len(batch()))
+        gate = Gate()
+        bench = Bench(gate=gate)
+        await bench.answer(bench.send(batch(), transactional_id="open"))
+        gate.word.clear()
+        waiting = bench.send(batch(producer_id=8), transactional_id="waiting")
+        assert await outcome(bench, bench.send(batch(1), transactional_id="open")) == [(NONE, 1)]
+        assert await outcome(bench, bench.send(many_records(50_000))) == [(NONE, 2)]
+        assert bench.send(batch(producer_id=9), transactional_id="held") is HOLD
+        gate.word.set()
+        await bench.answer(waiting)
+        assert await outcome(bench, bench.send(batch(producer_id=9), transactional_id="held")) == [
+            (NONE, 50_003)
+        ]
 
     virtual_run.run(scenario())

@@ -12,6 +12,7 @@ import pytest
 
 from strandline_broker.seams import system
 from strandline_broker.seams.event_loop import BrokerLoop
+from strandline_broker.seams.local_network import LocalStream
 from strandline_broker.seams.loop_time import TimedSelector
 
 pytestmark = pytest.mark.skipif(
@@ -158,3 +159,26 @@ def test_only_a_wait_with_a_deadline_ahead_is_idle_time(tmp_path):
         assert selector.wait(0.0) == ([], 101.0)
         assert selector.wait(102.000001) == ([], 105.0)
         assert selector.measure() == (10.0, 7.0)
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "write", "hang-up"])
+@pytest.mark.parametrize("next_reader", ["first", "second"])
+def test_a_stream_without_a_reader_gets_no_events_until_it_has_one_again(loop, pair, meanwhile, next_reader):
+    calls = []
+    readers = {"first": lambda: calls.append("first"), "second": lambda: calls.append("second")}
+    with closing(LocalStream(pair[0], ("peer", 1), loop)) as stream:
+        pair[1].send(b"data")
+        stream.set_reader(readers["first"])
+        stream.set_reader(None)
+        if meanwhile == "write":
+            stream.set_writer(lambda: calls.append("writer") or stream.set_writer(None))
+        elif meanwhile == "hang-up":
+            pair[1].close()
+        run_one_pass(loop)
+        assert not loop._selector.select(0), "the loop must not spin"
+        stream.set_reader(readers[next_reader])
+        run_one_pass(loop)
+        assert calls == ["writer"] * (meanwhile == "write") + [next_reader]
+        stream.set_reader(None)
+        fd = pair[0].fileno()
+    assert fd not in loop._selector.get_map()

@@ -1,0 +1,207 @@
+"""Shares the event loop's time between connections: their requests, the validation of their batches and their handshakes.
+
+A *turn* is one uninterrupted piece of such work, and a *pass* is one iteration of the event loop. While the loop has time
+to spare, work runs at once and only reports its duration. When one pass has used its budget, the loop is *contended* and
+further work waits here. Each pass then serves turns for `PASS_S`, so sockets, timers and tasks run every few milliseconds.
+
+The next turn goes to the `Share` that has used the least time (start-time fair queueing). Shares form a tree, and the
+waiting children of a share get equal parts of its time:
+
+    root ─┬─ authenticated brokers
+          ├─ new connections of the inter-broker listener ── hellos, logins
+          ├─ new connections of client listeners ── hellos, logins
+          └─ clients ── one share per client ── one share per connection
+
+The only inputs are the loop's clock and the order of calls, so a simulated run is deterministic.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import deque
+from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Final, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+_Result = TypeVar("_Result")
+
+PASS_S: Final = 0.002
+"""A contended pass starts no further turn after this time."""
+TURN_S: Final = 0.002
+"""A turn starts no further request or batch after this time."""
+LONE_TURN_S: Final = 0.01
+"""The same while connections do not compete. Longer turns combine more batches into one write."""
+_COMPETITION_S: Final = 1.0
+"""How long turns stay short after two connections have competed."""
+CREDIT_S: Final = 0.01
+"""The unused time that a share can save, which puts a light client ahead of all busy ones. It is also the most that one
+turn is charged, because a turn may include a pause of the whole process."""
+
+_arrivals = itertools.count()
+
+
+class ClientKey(NamedTuple):
+    """What the connections of one client have in common."""
+
+    address: str
+    principal: str
+    client_id: str | None
+
+
+class Share:
+    """A node in the tree of shares. A leaf holds work in order of arrival, and any other node holds waiting children."""
+
+    __slots__ = ("__weakref__", "_children", "_is_queued", "_level_s", "_parent", "_used_s", "_work")
+
+    def __init__(self, parent: Share | None = None) -> None:
+        self._parent = parent
+        self._work: deque[Callable[[], None]] = deque()
+        # A heap of (used time, arrival, child).
+        self._children: list[tuple[float, int, Share]] = []
+        # The time that this share has used. It is comparable only with that of its siblings.
+        self._used_s = -CREDIT_S
+        # The used time of a child that always has work. It never decreases.
+        self._level_s = 0.0
+        # Whether this share is in its parent's heap or has the current turn.
+        self._is_queued = False
+
+    def add(self, work: Callable[[], None]) -> None:
+        """Queue work in this leaf."""
+        self._work.append(work)
+        share = self
+        while not share._is_queued and (parent := share._parent) is not None:
+            share._is_queued = True
+            share._used_s = max(share._used_s, parent._level_s - CREDIT_S)
+            heappush(parent._children, (share._used_s, next(_arrivals), share))
+            share = parent
+
+    def take(self) -> tuple[Share, Callable[[], None]]:
+        """Remove the next work below this share, and return it with its leaf. The caller must then `charge` the leaf."""
+        share = self
+        while share._children:
+            share = heappop(share._children)[2]
+        return share, share._work.popleft()
+
+    def charge(self, duration_s: float) -> None:
+        """End the turn of this leaf, and queue it and its ancestors again if they have more work."""
+        share = self
+        while (parent := share._parent) is not None:
+            # The level also rises with every turn, or an endless series of new shares would starve the old ones. It
+            # rises at half the rate of a busy share, so that busy shares save no credit.
+            rise_s = duration_s / (2 * (len(parent._children) + 1))
+            parent._level_s = max(parent._level_s + rise_s, share._used_s)
+            share._used_s += duration_s
+            if share._work or share._children:
+                heappush(parent._children, (share._used_s, next(_arrivals), share))
+            else:
+                share._is_queued = False
+            share = parent
+
+
+class Turns:
+    """The turns of one event loop. A connection queues at most one read and one validation, which limits the queue."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._root = Share()
+        self.brokers = Share(self._root)
+        newcomers = {internal: Share(self._root) for internal in (False, True)}
+        self.hellos = {internal: Share(parent) for internal, parent in newcomers.items()}
+        """The shares for the costly first step of TLS handshakes, by whether the listener is internal."""
+        self.logins = {internal: Share(parent) for internal, parent in newcomers.items()}
+        """The shares for all later steps, so that a login in progress does not wait behind all new ones."""
+        self._all_clients = Share(self._root)
+        self._clients: WeakValueDictionary[ClientKey, Share] = WeakValueDictionary()
+        self.is_contended = False
+        """Whether work must `wait`. Otherwise, the caller runs it at once and calls `spend`."""
+        self.turn_s = LONE_TURN_S
+        """The current length of a turn."""
+        self._waiting_count = 0
+        self._budget_s = PASS_S
+        self._is_scheduled = False
+        # The last share that waited, except for that of the brokers, and when it followed a different one.
+        self._last_waiter: Share | None = None
+        self._competed_at = 0.0
+
+    def new_share(self, client: ClientKey) -> Share:
+        """Return a share for one connection of a client."""
+        return Share(self._clients.setdefault(client, Share(self._all_clients)))
+
+    def spend(self, duration_s: float) -> None:
+        """Count work that ran without waiting.
+
+        A callback in every pass would add to the cost of every request. The first budget may therefore span many passes.
+        When it is used up, `_serve` is scheduled, and the loop is contended if a second budget ends before `_serve` runs.
+        """
+        self._budget_s -= duration_s
+        if self._budget_s < 0:
+            if not self._is_scheduled:
+                self._budget_s += PASS_S
+                self._schedule()
+            if self._budget_s < 0:
+                self.is_contended = True
+
+    def wait(self, share: Share, work: Callable[[], None]) -> None:
+        """Call `work` in a later turn of `share`."""
+        share.add(work)
+        self._waiting_count += 1
+        self.is_contended = True
+        if share is not self._last_waiter and share is not self.brokers:
+            if self._last_waiter is not None:
+                self.turn_s, self._competed_at = TURN_S, self._loop.time()
+            self._last_waiter = share
+        if not self._is_scheduled:
+            self._schedule()
+
+    def run_now(self, work: Callable[[], _Result]) -> _Result:
+        """Call `work` and count its duration. Use this while the loop is not contended."""
+        started_at = self._loop.time()
+        try:
+            return work()
+        finally:
+            self.spend(self._loop.time() - started_at)
+
+    async def run(self, share: Share, work: Callable[[], _Result]) -> _Result:
+        """Call `work` at once or in a turn of `share`, and return its result or raise its exception."""
+        if not self.is_contended:
+            return self.run_now(work)
+        outcome: asyncio.Future[_Result] = self._loop.create_future()
+
+        def take_turn() -> None:
+            if not outcome.cancelled():
+                try:
+                    outcome.set_result(work())
+                except Exception as error:  # noqa: BLE001  # raised in the caller
+                    outcome.set_exception(error)
+
+        self.wait(share, take_turn)
+        return await outcome
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        self._loop.call_soon(self._serve)
+
+    def _serve(self) -> None:
+        """Serve the turns of one pass, and renew the budget."""
+        now = self._loop.time()
+        pass_end = now + PASS_S
+        if now - self._competed_at > _COMPETITION_S:
+            self.turn_s = LONE_TURN_S
+        for _ in range(self._waiting_count):
+            self._waiting_count -= 1
+            share, work = self._root.take()
+            try:
+                work()
+            except Exception as error:  # noqa: BLE001  # reported like the failure of any other callback
+                self._loop.call_exception_handler({"message": f"{work!r} failed", "exception": error})
+            started_at, now = now, self._loop.time()
+            share.charge(min(now - started_at, CREDIT_S))
+            if now >= pass_end:
+                break
+        self._budget_s = PASS_S
+        self._is_scheduled = False
+        self.is_contended = self._waiting_count > 0
+        if self._waiting_count:
+            self._schedule()
