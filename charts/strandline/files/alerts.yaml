@@ -372,6 +372,18 @@ groups:
           summary: "Requests are rejected by the limit {{ $labels.limit }}"
           description: "Raise the limit, or find the client that exceeds it."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#limits
+      - alert: StrandlineEventLoopDelayed
+        # A long stall is only one sample, so the percentile alone would miss it.
+        expr: >-
+          histogram_quantile(0.99, sum by (namespace, instance, le) (rate(strandline_event_loop_delay_seconds_bucket[5m]))) > 0.1
+          or sum by (namespace, instance) (rate(strandline_event_loop_delay_seconds_sum[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "All requests wait for the event loop of broker {{ $labels.instance }}"
+          description: "Remove the broker's CPU limit or raise its CPU request. If it has spare CPU, check the write throughput of its volume."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-event-loop-is-delayed
       - alert: StrandlineBackgroundWorkFails
         expr: sum by (instance, work) (increase(strandline_background_failures_total[15m])) > 2
         for: 15m
