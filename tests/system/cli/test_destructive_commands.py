@@ -159,3 +159,18 @@ def test_sasl_on_a_plain_listener_names_the_cause(audit, tmp_path):
         "this listener does not use SASL"
         in invoke("consume", *audit, "--properties", tmp_path / "login").stderr
     )
+
+
+def test_a_rejected_change_of_a_user_has_no_warning(data_dir):
+    user = {
+        "apiVersion": "strandline.io/v1alpha1",
+        "kind": "User",
+        "metadata": {"name": "alice"},
+        "spec": {"clusterRef": {"name": "demo"}, "authentication": {"type": "scram-sha-512"}},
+    }
+    strandline("apply", "-f", "-", "--data-dir", data_dir, stdin=json.dumps(user))
+    through_api = ("--properties", "/dev/null", "--data-dir", data_dir)
+    wait_for(lambda: "alice" in strandline("users", *through_api))
+    for verb in ("add", "remove"):
+        result = invoke("users", verb, "alice", *through_api, stdin="new-password")
+        assert (result.exit_code, "warning" in result.stderr) == (1, False), result.output
