@@ -77,8 +77,13 @@ class Past:
                 NO_HISTORY, f"the bucket has {what} as of {self._time}: {_CAUSES}. Choose another time"
             )
 
-    async def source(self, cluster_id: UUID, *, is_elsewhere: bool = False) -> Source:
-        """Return a cluster as of the time, with today's access."""
+    async def source(
+        self, cluster_id: UUID, *, identity: tuple[str, str] | None = None, is_elsewhere: bool = False
+    ) -> Source:
+        """Return a cluster as of the time, with today's access.
+
+        `identity` names the new Cluster. If the source was restored under that name before, that cluster's access applies.
+        """
         warnings = await self.check(cluster_id)
         clusters = await read_clusters(LongKeyStore(UndeletedStore(self._history)))
         today = find_by_id(clusters, str(cluster_id))
@@ -92,7 +97,8 @@ class Past:
             )
         # After an earlier restore, users have revoked access in the cluster that replaced the source.
         line = [today, *successors(clusters, cluster_id, stored.identity)]
-        latest = today if today.damage else last_seen(line)
+        renamed = successors(clusters, cluster_id, identity) if identity != stored.identity else []
+        latest = today if today.damage else last_seen(renamed or line)
         newest = None if latest.damage else source_of(self._present, latest, clusters).access_record
         if newest is None or newest.contents is None:
             raise StalledError(
@@ -111,7 +117,7 @@ class Past:
             newest,
             contents=_with_access(stored.record.contents, newest.contents),
             next_producer_id_block=max(
-                cluster.record.next_producer_id_block for cluster in line if cluster.record
+                cluster.record.next_producer_id_block for cluster in (*line, *renamed) if cluster.record
             ),
         )
         as_of = AsOf(self._time, self._present, clusters, warnings)

@@ -237,8 +237,9 @@ class Attempt:
             chosen = choose_source(self._cluster, await read_clusters(past.bucket), "")
             assert chosen is not None, "asOf requires a source"
             cluster_id = chosen.cluster_id
-        source = await past.source(cluster_id, is_elsewhere=self._spec.source is not None)
-        check_not_forgotten(source, own_bucket, identity_of(self._cluster), self._spec.replaces)
+        identity = identity_of(self._cluster)
+        source = await past.source(cluster_id, identity=identity, is_elsewhere=self._spec.source is not None)
+        check_not_forgotten(source, own_bucket, identity, self._spec.replaces)
         return source
 
     async def _check_spec_unchanged(self) -> None:

@@ -31,6 +31,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
+from strandline_tiered.cluster_record import decode_record, encode_record
 from strandline_tiered.history import AsOfStore
 from strandline_tiered.keys import RecordName
 from strandline_tiered.object_store import Rejected
@@ -268,17 +269,26 @@ def test_the_time_is_pinned_once_the_copy_has_begun(mistake):
     two_days_later(test())
 
 
-def test_a_forgotten_time_stalls_and_a_confirmed_one_has_the_access_of_the_successor(mistake):
+@pytest.mark.parametrize("source_name", ["test", "former"])
+def test_a_forgotten_time_stalls_and_a_confirmed_one_has_the_access_of_the_successor(mistake, source_name):
+    for key, entries in mistake.bucket.history.entries.items():
+        if key.endswith(".cluster"):
+            time_ms, data = entries[0]
+            entries[0] = time_ms, encode_record(replace(decode_record(data), name=source_name))
+    source_id = str(mistake.cluster_id)
+
     async def test():
-        async with mistake.site() as successor:
+        async with mistake.site(clusterId=source_id) as successor:
             await successor.reaches("Completed")
             await successor.start_broker()
             await patch_spec(successor.store, ACCESS_RULES, RULES.name, "rules", [])
             await asyncio.sleep(10)
         await mistake.bucket.delete(list(mistake.bucket.objects))
-        async with mistake.site(replaces=str(mistake.cluster_id)) as place:
+        async with mistake.site(clusterId=source_id, replaces=source_id) as place:
             assert f"replaces to {successor.cluster_id}" in (await place.reaches("Stalled"))["message"]
-            await place.change(bootstrap=mistake.bootstrap(replaces=str(successor.cluster_id)))
+            await place.change(
+                bootstrap=mistake.bootstrap(clusterId=source_id, replaces=str(successor.cluster_id))
+            )
             await place.reaches("Completed")
             assert await rules_of(place) == []
 

@@ -18,9 +18,15 @@ from strandline_tiered import open_store
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
 from strandline_tiered.history import AsOfStore
-from strandline_tiered.keys import ManifestName, PointName, RecordName
+from strandline_tiered.keys import ManifestName, OffsetsName, PointName, RecordName, TopicKeys
 from strandline_tiered.lineage import predecessor, successors
 from strandline_tiered.object_store import NoSuchObject, Rejected
+from strandline_tiered.offsets_snapshot import (
+    CommittedOffset,
+    OffsetsSnapshot,
+    TopicPartition,
+    encode_offsets,
+)
 from strandline_tiered.point_cut import Cut
 from strandline_tiered.restore_point import Point, PointTopic, encode_part, encode_point
 
@@ -90,6 +96,26 @@ def test_a_temporary_cluster_of_the_same_name_is_no_successor(bucket, tmp_path, 
     assert predecessor(started, ("", CLUSTER_NAME)).cluster_id == (new_id if replaces else OLD)
     assert bool(running_successor(started, RECORD, TIME_MS)) == replaces
     assert bool(successors(started, OLD, ("", CLUSTER_NAME))) == replaces
+
+
+@pytest.mark.parametrize(("options", "warns"), [(["--topic", "orders"], True), ([], False)])
+def test_a_share_group_without_its_dead_letter_topic_is_named(bucket, tmp_path, monkeypatch, options, warns):
+    state = TopicKeys(OLD, "__share_group_state", UUID(int=7))
+    offsets = {TopicPartition(str(ORDERS.topic_id), 0): CommittedOffset(30, 4, "", POINT_MS)}
+    snapshot = OffsetsSnapshot(0, OffsetsName(1, 1), 1, {"workers": offsets})
+    contents = Contents(group_configs={"workers": {"errors.deadletterqueue.topic.name": "dlq.orders"}})
+
+    async def add_group():
+        await put_topic(bucket, state, 1)
+        await put_topic(bucket, TopicKeys(OLD, "dlq.orders", UUID(int=8)), 1)
+        await bucket.put(state.partition(0).key(snapshot.name), (encode_offsets(snapshot),))
+        await bucket.put(RecordName(1, 2).key(OLD), (encode_record(replace(RECORD, contents=contents)),))
+
+    monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: POINT_MS)
+    asyncio.run(add_group())
+    output = restore(tmp_path, "--dry-run", "--recovery-target", "newest", *options).output
+    assert "SHARE-GROUP" in output
+    assert ("dead-letter topics exist: workers" in output) == warns
 
 
 def test_a_restore_resumes_only_with_its_time(bucket, tmp_path):
