@@ -24,7 +24,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Reason
 from strandline_operator.controller.conditions import Finding, conditions
 from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_problems
-from strandline_operator.controller.tier_poller import combine, combine_problems
+from strandline_operator.controller.tier_poller import combine_problems, combine_sizes
 from strandline_operator.controller.topic_sizes import (
     HANGING,
     BucketTotal,
@@ -87,12 +87,12 @@ FORMER = {A: SEVEN}
 def test_a_topic_is_the_sum_of_its_leaders(
     leaders: tuple[int, ...], answers: dict[int, Any], found: TopicBytes
 ) -> None:
-    assert combine(FORMER, answers, [topic(*leaders)]) == {A: found}
+    assert combine_sizes(FORMER, answers, [topic(*leaders)]) == {A: found}
 
 
 def test_unknown_sizes_are_omitted_and_deleted_topics_are_dropped() -> None:
-    assert combine({}, {0: says(1, 10, 1)}, [topic(0, 1)]) == {}
-    assert combine(FORMER, {0: {}}, []) == {}
+    assert combine_sizes({}, {0: says(1, 10, 1)}, [topic(0, 1)]) == {}
+    assert combine_sizes(FORMER, {0: {}}, []) == {}
 
 
 @pytest.mark.parametrize(
