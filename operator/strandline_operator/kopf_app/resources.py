@@ -1,7 +1,11 @@
 """Reconciles one Cluster's Kubernetes objects: it observes them, plans, and writes the differences.
 
+A *pass* is one reconciliation. Its *blueprint* is the Cluster's spec together with the operator's settings and the number
+of brokers that must run now. `observed` holds the objects that the pass has read, and each write of the pass updates it.
+
 The loop is level-triggered. It runs when the Cluster or a pod changes, and every 30 s. A pass may be interrupted at any
-point, and the next pass continues. Anything that a pass cannot do is reported in the Cluster's status.
+point, and the next pass continues. Anything that a pass cannot do is reported in the Cluster's status, in the words of
+`resource_problems`.
 """
 
 from __future__ import annotations
@@ -11,8 +15,10 @@ import contextlib
 import logging
 import random
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Final, TypeVar
 
 from strandline_cluster.backoff import Backoff
@@ -29,12 +35,10 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import suspension_of
-from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.view import Change
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, is_namespace_terminating, plural, rejection
 from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
 from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
 from strandline_operator.kopf_app.listeners import (
@@ -42,6 +46,14 @@ from strandline_operator.kopf_app.listeners import (
     closing_problems,
     read_routes,
     route_problems,
+)
+from strandline_operator.kopf_app.resource_problems import (
+    missing_secrets,
+    outside_problems,
+    pod_problems,
+    removals,
+    removing,
+    template_problems,
 )
 from strandline_operator.kopf_app.restore import (
     authorization_problems,
@@ -54,7 +66,6 @@ from strandline_operator.kopf_app.volumes import grow_volumes
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
-    disallowed_rack_key,
     hosts_to_certify,
     listener_statuses,
     needs_node,
@@ -67,7 +78,6 @@ from strandline_operator.kubernetes.blueprint import (
     OperatorSettings,
     blueprint_of,
 )
-from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.exposure import outdated_services, withhold_endpoints
 from strandline_operator.kubernetes.objects import (
@@ -85,12 +95,6 @@ from strandline_operator.kubernetes.restore_pod import restore_children
 
 logger = logging.getLogger(__name__)
 
-# The length limit for a pod's reason in the status.
-_MAX_REASON = 300
-# A pod that still exists this long after its grace period is on a node that does not respond.
-_OVERDUE_MS: Final = 30_000
-# The number of `spec.pod` fields that a condition names.
-_MAX_FIELDS: Final = 12
 T = TypeVar("T")
 # The kinds that are listed by the Cluster's label. The operator may not list Secrets.
 LISTED_KINDS: Final = (
@@ -127,6 +131,32 @@ _PAUSED_IN_RECOVERY: Final = Problem(
     f"the recovery cannot start brokers or grant them permissions; remove the annotation {ANNOTATION_PAUSED}",
     Effect.BLOCKED,
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Obstacles:
+    """What kept a pass from applying the whole spec. Each field is empty if it is no obstacle."""
+
+    conflicts: Sequence[Blocked]
+    """Desired objects whose names are taken by objects of another owner."""
+    missing_secrets: Sequence[str]
+    """The names of Secrets that new pods would need."""
+    outdated_services: list[str]
+    """Services that must stop exposing a listener before the brokers' configuration changes."""
+    unapplied: str
+    """The name of the first thing that new pods need and that could not be applied."""
+    routes: str
+    """Why the TLSRoutes cannot be applied."""
+
+    @property
+    def freeze_stateful_set(self) -> bool:
+        """Whether the StatefulSet had to stay unchanged."""
+        return bool(self.missing_secrets or self.outdated_services or self.unapplied)
+
+    @property
+    def may_clear_soon(self) -> bool:
+        """Whether an obstacle only waits for Kubernetes to finish a change."""
+        return bool(self.outdated_services) or any(conflict.leaving for conflict in self.conflicts)
 
 
 class ResourceLoop:
@@ -255,55 +285,81 @@ class ResourceLoop:
             blueprint, observed, state
         ):
             return await self._restore_pass(blueprint, observed, state)
-        desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
-        desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
-        steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, cluster.uid)]
-        blocked = [step for step in steps if isinstance(step, Blocked)]
+        return await self._normal_pass(blueprint, observed, state)
+
+    async def _normal_pass(
+        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState
+    ) -> float:
+        """Apply the spec, update pods and volumes, and report the result. Return the seconds until the next pass."""
         template = merged_template(blueprint)
-        if template.rejected:
-            # The pods keep their former spec, so the Services and permissions that they use must not change either.
-            steps = [one for one in steps if isinstance(one, Apply) and key_of(one.object) not in observed]
-        missing = await self._missing_secrets(blueprint, steps)
-        closing = outdated_services(blueprint, desired, observed)
-        unapplied = await self._execute_all(
-            steps, observed, hold=bool(missing or closing or template.rejected)
-        )
-        unapplied = "spec.pod" if template.rejected else unapplied
-        if missing or closing or unapplied:
+        obstacles = await self._apply_spec(blueprint, template, observed)
+        if obstacles.freeze_stateful_set:
             await self._follow_suspension(blueprint, observed, state)
-        placed = await self._attempt(
+        all_placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
         )
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
-        ended = await self._attempt(
+        removals_done = await self._attempt(
             "a read of the removed brokers' pods", self._report_present(stateful_set, state), default=False
         )
-        growing = await self._attempt(
+        expansion_problems = await self._attempt(
             "the expansion of volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
-        rolled = None if cluster.suspended or not blueprint.replicas else stateful_set
-        restart = self._rolling.step(rolled, self.pods.pods.values(), unapplied=unapplied)
-        rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
+        running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
+        restart = self._rolling.step(running_set, self.pods.pods.values(), unapplied=obstacles.unapplied)
+        rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
+        serving = stateful_set is not None
+        pod_warnings = await self._read_pod_warnings(blueprint) if serving else {}
+
+        pods = self.pods.pods.values()
+        routing_problems = list(route_problems(blueprint, observed, obstacles.routes))
         problems = [
-            *removals(blueprint, state, self.pods.pods.values(), now_ms=int(time.time() * 1000)),
-            *outside_problems(blueprint, blocked),
-            *template_problems(template, serving=stateful_set is not None),
+            *removals(blueprint, state, pods, now_ms=int(time.time() * 1000)),
+            *outside_problems(blueprint, obstacles.conflicts),
+            *template_problems(template, serving=serving),
+            *expansion_problems,
+            *rollout.problems,
+            *routing_problems,
+            *closing_problems(obstacles.outdated_services),
         ]
-        unrouted = list(route_problems(blueprint, observed, route_obstacle))
-        problems += [*growing, *rolling.problems, *unrouted, *closing_problems(closing)]
-        if missing:
-            problems.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
-        warnings = await self._warnings(blueprint) if stateful_set is not None else {}
-        problems += pod_problems(self.pods.pods.values(), warnings, state)
+        if obstacles.missing_secrets:
+            problems.append(missing_secrets(blueprint, obstacles.missing_secrets, serving=serving))
+        problems += pod_problems(pods, pod_warnings, state)
         self._report_status(blueprint, observed, (*problems, *self._rejected))
-        if closing or not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
+
+        if obstacles.may_clear_soon or not (all_placed and rollout.done and removals_done):
             return _FAST_POLL_S
-        awaits_pods = len(self.pods.pods) < blueprint.replicas or any(map(never_ran, self.pods.pods.values()))
-        return _SLOW_POLL_S if missing or unrouted or awaits_pods else RESYNC_S
+        awaits_pods = len(pods) < blueprint.replicas or any(map(never_ran, pods))
+        return _SLOW_POLL_S if obstacles.missing_secrets or routing_problems or awaits_pods else RESYNC_S
+
+    async def _apply_spec(
+        self, blueprint: Blueprint, template: MergedTemplate, observed: dict[Key, Object]
+    ) -> _Obstacles:
+        """Write the objects that differ from the spec, as far as that is safe."""
+        desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
+        desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
+        steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, blueprint.cluster.uid)]
+        conflicts = [step for step in steps if isinstance(step, Blocked)]
+        if template.rejected:
+            # The pods keep their former spec, so the Services and permissions that they use must not change either.
+            steps = [
+                step for step in steps if isinstance(step, Apply) and key_of(step.object) not in observed
+            ]
+        absent_secrets = await self._missing_secrets(blueprint, steps)
+        closing_services = outdated_services(blueprint, desired, observed)
+        hold = bool(absent_secrets or closing_services or template.rejected)
+        unapplied = await self._execute_all(steps, observed, hold=hold)
+        return _Obstacles(
+            conflicts=conflicts,
+            missing_secrets=absent_secrets,
+            outdated_services=closing_services,
+            unapplied="spec.pod" if template.rejected else unapplied,
+            routes=route_obstacle,
+        )
 
     async def _issue_certificates(self, blueprint: Blueprint, observed: dict[Key, Object]) -> None:
         """Issue and renew certificates. Every kind of pass does this, before a new broker or address needs them."""
-        services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+        services = _services_by_name(observed)
         hosts = hosts_to_certify(blueprint, services)
         issuing = issue_certificates(self._client, blueprint, hosts, self._notify, datetime.now(UTC))
         self._issuance = await self._attempt("the listeners' certificates", issuing, default=Issuance())
@@ -333,7 +389,7 @@ class ResourceLoop:
         if state.restoring and ("StatefulSet", blueprint.set_name) not in observed:
             problems += await volume_problems(self._client, blueprint)
         with_pod = bool(blueprint.cluster.spec.get("tiering")) and not any(
-            one.effect.is_stalled for one in problems
+            problem.effect.is_stalled for problem in problems
         )
         desired, _ = await self._observe_desired(
             blueprint, restore_children(blueprint, with_pod=with_pod), observed
@@ -351,14 +407,20 @@ class ResourceLoop:
     ) -> None:
         """Stop or wake the brokers although the StatefulSet must keep its template. The controller relies on this."""
         key = ("StatefulSet", blueprint.set_name)
-        found = observed.get(key)
-        if found is None or not suspension_of(state).brokers or not is_owned(found, blueprint.cluster.uid):
+        stateful_set = observed.get(key)
+        if (
+            stateful_set is None
+            or not suspension_of(state).brokers
+            or not is_owned(stateful_set, blueprint.cluster.uid)
+        ):
             return
-        if bool(found["spec"]["replicas"]) != bool(blueprint.replicas):
-            version = {"resourceVersion": found["metadata"]["resourceVersion"]}
+        if bool(stateful_set["spec"]["replicas"]) != bool(blueprint.replicas):
+            version = {"resourceVersion": stateful_set["metadata"]["resourceVersion"]}
             patch = {"metadata": version, "spec": {"replicas": blueprint.replicas}}
             resize = self._client.merge(key[0], self._namespace, key[1], patch)
-            observed[key] = await self._attempt(" ".join(key), resize, default=found) | {"kind": key[0]}
+            observed[key] = await self._attempt(" ".join(key), resize, default=stateful_set) | {
+                "kind": key[0]
+            }
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
         """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
@@ -393,28 +455,25 @@ class ResourceLoop:
         """Return the missing Secrets that new pods would need. This is checked only if the StatefulSet is to change."""
         if not any(isinstance(step, Apply) and step.object["kind"] == "StatefulSet" for step in steps):
             return []
-        names = dict.fromkeys(name for one in blueprint.listeners for name in one.secrets)
+        names = dict.fromkeys(chain.from_iterable(listener.secrets for listener in blueprint.listeners))
         return [name for name in names if await self._client.is_missing("Secret", self._namespace, name)]
 
-    async def _warnings(self, blueprint: Blueprint) -> dict[str, str]:
+    async def _read_pod_warnings(self, blueprint: Blueprint) -> dict[str, str]:
         """Return the newest warning Event, by pod, for the first brokers whose pods are missing or do not start."""
-        found: dict[str, str] = {}
-        explained = 0
-        for name in map(blueprint.pod_name, range(blueprint.replicas)):
-            pod = self.pods.pods.get(name)
-            if explained == _MAX_EXPLAINED_PODS or (
-                pod is not None and (not never_ran(pod) or waiting_reason(pod))
-            ):
-                continue
-            explained += 1
-            about = ("Pod", name) if pod is not None else ("StatefulSet", blueprint.set_name)
-            since = pod["metadata"].get("creationTimestamp", "") if pod is not None else self.pods.newest
-            text = await self._newest_warning(
-                *about, since=since, naming="" if pod is not None else f"Pod {name} "
-            )
-            if text:
-                found[name] = text
-        return found
+        pod_names = map(blueprint.pod_name, range(blueprint.replicas))
+        unexplained = [name for name in pod_names if _needs_explanation(self.pods.pods.get(name))]
+        warnings = {}
+        for name in unexplained[:_MAX_EXPLAINED_PODS]:
+            if (pod := self.pods.pods.get(name)) is None:
+                warning = await self._newest_warning(
+                    "StatefulSet", blueprint.set_name, since=self.pods.newest, naming=f"Pod {name} "
+                )
+            else:
+                created_at = pod["metadata"].get("creationTimestamp", "")
+                warning = await self._newest_warning("Pod", name, since=created_at, naming="")
+            if warning:
+                warnings[name] = warning
+        return warnings
 
     async def _newest_warning(self, kind: str, name: str, *, since: str, naming: str) -> str:
         fields = {"involvedObject.kind": kind, "involvedObject.name": name, "type": "Warning"}
@@ -423,10 +482,7 @@ class ResourceLoop:
         except (ApiRejection, Denied) as error:
             logger.info("Events of %s %s/%s cannot be read: %s", kind, self._namespace, name, error)
             return ""
-        warnings = [(_time_of(event), str(event.get("message", ""))) for event in events]
-        return max(
-            ((time, text) for time, text in warnings if time >= since and naming in text), default=("", "")
-        )[1]
+        return _newest_message(events, since=since, naming=naming)
 
     async def _read_state(self) -> ClusterState | None:
         """Return the ClusterState. It is read from the store again if brokers are being removed or stopped.
@@ -446,24 +502,27 @@ class ResourceLoop:
         During a removal the StatefulSet and the pods are read again, because only data newer than `state` proves that the
         broker has ended.
         """
-        pods, awaited = list(self.pods.pods.values()), removing(state)
-        if awaited and stateful_set is not None:
+        pods, removed_ids = list(self.pods.pods.values()), removing(state)
+        if removed_ids and stateful_set is not None:
             stateful_set = await self._client.get(
                 "StatefulSet", self._namespace, stateful_set["metadata"]["name"]
             )
             pods, _ = await self._client.list("Pod", self._namespace, {LABEL_CLUSTER: self._cluster_name})
         if stateful_set is None:
-            return not awaited
-        status, now = stateful_set.get("status") or {}, self._controller.view.state
+            return not removed_ids
+        status, latest_state = stateful_set.get("status") or {}, self._controller.view.state
         # Until then, pods may still be created from the previous spec.
         settled = (status.get("observedGeneration") or 0) >= stateful_set["metadata"].get("generation", 0)
-        if not awaited or (
-            settled and now is not None and state is not None and now.leaving == state.leaving
+        if not removed_ids or (
+            settled
+            and latest_state is not None
+            and state is not None
+            and latest_state.leaving == state.leaving
         ):
             ordinals = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
-            in_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
-            self._controller.report_present(in_pods.union(ordinals))
-        return not awaited
+            ids_with_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
+            self._controller.report_present(ids_with_pods.union(ordinals))
+        return not removed_ids
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
         labels = {LABEL_CLUSTER: self._cluster_name}
@@ -473,18 +532,18 @@ class ResourceLoop:
             *(self._client.list(kind, self._namespace, labels) for kind in LISTED_KINDS),
             return_exceptions=True,
         )
-        found: dict[Key, Object] = {}
+        observed: dict[Key, Object] = {}
         for outcome in lists:
             if isinstance(outcome, BaseException):
                 raise outcome  # The failures usually have one cause.
-            found |= {key_of(obj): obj for obj in outcome[0]}
+            observed |= {key_of(obj): obj for obj in outcome[0]}
         # The StatefulSet holds the number of brokers, so it must be found even if its label was removed.
         name = f"{self._cluster_name}-broker"
-        if ("StatefulSet", name) not in found:
+        if ("StatefulSet", name) not in observed:
             unlabelled = await self._client.get("StatefulSet", self._namespace, name)
             if unlabelled is not None and is_owned(unlabelled, owner_uid):
-                found["StatefulSet", name] = {**unlabelled, "kind": "StatefulSet"}
-        return found
+                observed["StatefulSet", name] = {**unlabelled, "kind": "StatefulSet"}
+        return observed
 
     async def _observe_desired(
         self, blueprint: Blueprint, desired: list[Object], observed: dict[Key, Object]
@@ -500,9 +559,9 @@ class ResourceLoop:
         for obj in desired:
             if key_of(obj) not in observed:
                 kind, name = key_of(obj)
-                found = await self._client.get(kind, self._namespace, name)
-                if found is not None:
-                    observed[key_of(obj)] = {**found, "kind": kind}
+                unlabelled = await self._client.get(kind, self._namespace, name)
+                if unlabelled is not None:
+                    observed[key_of(obj)] = {**unlabelled, "kind": kind}
         return desired, routes.obstacle
 
     async def _ensure_token(self, blueprint: Blueprint) -> None:
@@ -558,20 +617,12 @@ class ResourceLoop:
             return
         observed[key] = {**stored, "kind": "StatefulSet"}
         logger.info("applied StatefulSet %s/%s (%s)", self._namespace, key[1], reason)
-        number, former = obj["spec"]["replicas"], before["spec"]["replicas"] if before is not None else 0
-        if key[1] != f"{self._cluster_name}-broker" or not number:
-            return
-        if before is None:
-            message = f"started {plural(number, 'broker')} as StatefulSet {key[1]}"
-            self._notify(Notice(CLUSTER, self._cluster_name, "BrokersStarted", message))
-        elif number < former:
-            brokers = f"broker {number}" if former == number + 1 else f"brokers {number} to {former - 1}"
-            message = f"removing {brokers}: they hold no partitions; their PersistentVolumeClaims stay"
-            self._notify(Notice(CLUSTER, self._cluster_name, "BrokersRemoved", message))
+        if notice := _scaling_notice(self._cluster_name, before, obj):
+            self._notify(notice)
 
     async def _place(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
         """Annotate each pod with its rack and external addresses. Return whether all of them are known."""
-        services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+        services = _services_by_name(observed)
         nodes: dict[str, Object | None] = {}
         complete = True
         for pod in list(self.pods.pods.values()):
@@ -580,17 +631,12 @@ class ResourceLoop:
                 continue
             if needs_node(blueprint) and node_name not in nodes:
                 nodes[node_name] = await self._client.get("Node", "", node_name)
-            wanted = placement(blueprint, broker_id, nodes.get(node_name), services)
-            current = pod["metadata"].get("annotations") or {}
-            if wanted is None or wanted.count('"host"') < sum(one.external for one in blueprint.listeners):
+            placement_json = placement(blueprint, broker_id, nodes.get(node_name), services)
+            if placement_json is None or placement_json.count('"host"') < sum(
+                listener.external for listener in blueprint.listeners
+            ):
                 complete = False
-            # In the template, this annotation would restart the brokers. A value from `spec.pod.annotations` stays.
-            changes = (
-                {} if ANNOTATION_EVICTABLE_VOLUMES in current else {ANNOTATION_EVICTABLE_VOLUMES: TMP_VOLUME}
-            )
-            if wanted is not None and wanted != current.get(ANNOTATION_PLACEMENT, "{}"):
-                changes[ANNOTATION_PLACEMENT] = wanted
-            if changes:
+            if changes := _annotation_changes(pod, placement_json):
                 await self._annotate(pod, changes)
         return complete
 
@@ -608,7 +654,7 @@ class ResourceLoop:
     def _report_status(
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
     ) -> None:
-        services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+        services = _services_by_name(observed)
         problems += tuple(authentication_problems(blueprint, observed))
         problems = (*self._issuance.problems, *problems)
         listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
@@ -621,6 +667,55 @@ class ResourceLoop:
             self._controller.mark_platform_outdated()  # The spec changed during this pass.
 
 
+def _services_by_name(observed: Mapping[Key, Object]) -> dict[str, Object]:
+    return {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
+
+
+def _annotation_changes(pod: Object, placement_json: str | None) -> dict[str, str]:
+    """Return the annotations to write to a pod. `placement_json` is None while the placement is unknown."""
+    annotations = pod["metadata"].get("annotations") or {}
+    changes = {}
+    # In the template, this annotation would restart the brokers. A value from `spec.pod.annotations` stays.
+    if ANNOTATION_EVICTABLE_VOLUMES not in annotations:
+        changes[ANNOTATION_EVICTABLE_VOLUMES] = TMP_VOLUME
+    if placement_json is not None and placement_json != annotations.get(ANNOTATION_PLACEMENT, "{}"):
+        changes[ANNOTATION_PLACEMENT] = placement_json
+    return changes
+
+
+def _scaling_notice(cluster_name: str, before: Object | None, after: Object) -> Notice | None:
+    """Return the Event for a write that has created the brokers' StatefulSet or has removed some brokers from it."""
+    name, replicas = after["metadata"]["name"], after["spec"]["replicas"]
+    if name != f"{cluster_name}-broker" or not replicas:
+        return None
+    if before is None:
+        message = f"started {plural(replicas, 'broker')} as StatefulSet {name}"
+        return Notice(CLUSTER, cluster_name, "BrokersStarted", message)
+    removed_ids = range(replicas, before["spec"]["replicas"])
+    if not removed_ids:
+        return None
+    first_id, last_id = removed_ids[0], removed_ids[-1]
+    brokers = f"broker {first_id}" if first_id == last_id else f"brokers {first_id} to {last_id}"
+    message = f"removing {brokers}: they hold no partitions; their PersistentVolumeClaims stay"
+    return Notice(CLUSTER, cluster_name, "BrokersRemoved", message)
+
+
+def _needs_explanation(pod: Object | None) -> bool:
+    """Return whether a pod is missing, or has not started for a reason that its status does not report."""
+    return pod is None or (never_ran(pod) and not waiting_reason(pod))
+
+
+def _newest_message(events: Iterable[Object], *, since: str, naming: str) -> str:
+    """Return the newest message that contains `naming` and is not older than `since`, or an empty string."""
+    relevant = [event for event in events if _time_of(event) >= since and naming in _message_of(event)]
+    relevant.sort(key=lambda event: (_time_of(event), _message_of(event)))
+    return _message_of(relevant[-1]) if relevant else ""
+
+
+def _message_of(event: Object) -> str:
+    return str(event.get("message", ""))
+
+
 def _time_of(event: Object) -> str:
     """Return the time of an Event's last occurrence, in the API server's format."""
     return str(
@@ -630,112 +725,3 @@ def _time_of(event: Object) -> str:
 
 def _spec_version(obj: object) -> tuple[int, bool] | None:
     return (obj.meta.generation, is_paused(obj.meta)) if isinstance(obj, Cluster) else None
-
-
-def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
-    """Yield the parts of the spec that cannot be applied, and foreign objects with conflicting names."""
-    rack_key = disallowed_rack_key(blueprint)
-    if rack_key:
-        message = (
-            f"spec.rack.topologyKey {rack_key} is not one of the allowed rack labels "
-            f"({', '.join(blueprint.settings.rack_keys)}), so brokers have no rack; add it to the operator's value "
-            "brokers.rackKeys, or use another label"
-        )
-        yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message)
-    problems = chosen_settings(blueprint.cluster.spec).problems
-    if problems:
-        message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without these settings)"
-        yield Problem(Reason.INVALID_CONFIG, message, Effect.CHANGE_BLOCKED)
-    for one in blocked:
-        if one.leaving:
-            message = f"{one.kind} {one.name} of the former Cluster of this name is still being removed"
-            yield Problem(Reason.CREATING, message)
-        else:
-            message = f"{one.kind} {one.name} exists and belongs to another owner; remove or rename it"
-            yield Problem(Reason.RESOURCE_CONFLICT, message)
-
-
-def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Problem]:
-    """Yield the fields of `spec.pod` that are rejected or ignored."""
-
-    def listed(fields: Sequence[str]) -> str:
-        more = f"; and {len(fields) - _MAX_FIELDS} more" if len(fields) > _MAX_FIELDS else ""
-        return "; ".join(field[:_MAX_REASON] for field in fields[:_MAX_FIELDS]) + more
-
-    if template.rejected:
-        effect = "The brokers keep their current spec" if serving else "No broker starts"
-        message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
-        yield Problem(
-            Reason.POD_TEMPLATE_REJECTED, message, Effect.NEEDS_ACTION if serving else Effect.BLOCKED
-        )
-    if template.ignored:
-        message = f"ignored in spec.pod: {listed(template.ignored)}"
-        yield Problem(Reason.POD_FIELDS_IGNORED, message)
-
-
-def removing(state: ClusterState | None) -> list[int]:
-    """Return the brokers that are being removed or are already gone."""
-    return (
-        [broker_id for broker_id in state.leaving if may_remove(state, broker_id)]
-        if state is not None
-        else []
-    )
-
-
-def removals(
-    blueprint: Blueprint, state: ClusterState | None, pods: Collection[Object], *, now_ms: int
-) -> Iterator[Problem]:
-    """Yield the removed brokers whose pods still exist."""
-    ids = set(removing(state)).intersection(map(broker_id_of, pods))
-    if not ids:
-        return
-    for pod in pods:
-        deadline = pod["metadata"].get("deletionTimestamp")
-        if broker_id_of(pod) in ids and deadline and now_ms > parse_time_ms(deadline) + _OVERDUE_MS:
-            node = (pod.get("spec") or {}).get("nodeName", "")
-            message = (
-                f"the scale-down is stuck: pod {pod['metadata']['name']} on node {node} should have terminated by "
-                f"{deadline}. Bring the node back, or if it is powered off, run: kubectl taint node {node} "
-                "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-            )
-            yield Problem(Reason.REBALANCING, message, Effect.NEEDS_ACTION)
-    names = ", ".join(map(blueprint.pod_name, sorted(ids)))
-    message = f"waiting for the pods of removed brokers to terminate: {names}"
-    if ids.intersection(range(blueprint.cluster.replicas)):
-        message += "; they will be recreated, because spec.replicas was raised again"
-    yield Problem(Reason.REBALANCING, message)
-
-
-def pod_problems(
-    pods: Iterable[Object], warnings: Mapping[str, str], state: ClusterState | None = None
-) -> Iterator[Problem]:
-    """Yield why brokers are not running. `warnings` are the newest Events by pod, including pods that do not exist.
-
-    A leaving broker does not make the Cluster unready, and a broker that is being removed is not reported.
-    """
-    leaving = state.leaving if state is not None else {}
-    reasons = {name: (False, reason) for name, reason in warnings.items()}
-    for pod in pods:
-        broker_id, reason = broker_id_of(pod), waiting_reason(pod)
-        if reason and (broker_id is None or not may_remove(state, broker_id)):
-            reasons[str(pod["metadata"]["name"])] = (broker_id in leaving, reason)
-    for name, (leaves, reason) in sorted(reasons.items(), key=lambda item: (item[1][0], item[0])):
-        message = f"pod {name} is not running: {reason[:_MAX_REASON]}"
-        index = name.rpartition("-")[2]
-        broker = int(index) if index.isdecimal() else None
-        yield Problem(
-            Reason.PODS_NOT_RUNNING, message, Effect.CHANGING if leaves else Effect.WAITING, broker=broker
-        )
-
-
-def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:
-    """Return the problem for missing Secrets. `serving` brokers keep their current spec until the Secrets exist."""
-    wanted = {name: f"listener {one.name}" for one in blueprint.listeners for name in one.secrets}
-    named = ", ".join(f"{name} ({wanted[name]})" for name in names)
-    then = "brokers keep their current spec until then" if serving else "no broker starts until then"
-    message = (
-        f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
-    )
-    if set(names) <= {listener.tls_secret for listener in blueprint.listeners if listener.operator_issues}:
-        message = f"waiting for the operator to issue Secret {named}, see the condition Stalled; {then}"
-    return Problem(Reason.SECRET_NOT_FOUND, message, Effect.CHANGING if serving else Effect.WAITING)

@@ -24,6 +24,7 @@ from strandline_cluster.model import (
 )
 from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, SPREAD_MS
 from strandline_operator.kopf_app import resources
+from strandline_operator.kopf_app.resource_problems import removals
 from strandline_operator.kubernetes.plan import REMOVABLE
 
 
@@ -68,16 +69,16 @@ def test_the_status_names_the_pods_that_scaling_waits_for() -> None:
     entry = Leaving(1, removing=True)
     state = ClusterState("demo", leaving={2: Leaving(1), 3: entry, 4: entry})
     pods = [running_pod(broker_id) for broker_id in range(5)]
-    (problem,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
+    (problem,) = removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
     assert problem.message == (
         "waiting for the pods of removed brokers to terminate: demo-broker-3, demo-broker-4"
     )
     assert not problem.effect.is_unready
-    (problem,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
+    (problem,) = removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
     assert problem.message.endswith(
         "demo-broker-3; they will be recreated, because spec.replicas was raised again"
     )
-    assert not list(resources.removals(blueprint_of_spec({"replicas": 2}), state, pods[:3], now_ms=0))
+    assert not list(removals(blueprint_of_spec({"replicas": 2}), state, pods[:3], now_ms=0))
 
 
 def test_a_cluster_that_is_applied_again_with_fewer_brokers_loses_nothing() -> None:
@@ -106,7 +107,8 @@ def test_no_other_code_removes_pods_volumes_or_stateful_sets() -> None:
     known = {
         "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
         "handlers.delete": "the same",
-        "mirrors._run_copier": "the objects of a Mirror, whose pod has no state",
+        "issuer.issue_certificates": "applies only a ConfigMap",
+        "mirrors._execute": "the objects of a Mirror, whose pod has no state",
         "resources._apply_stateful_set": "as many places as `broker_count` says",
         "resources._execute": "kinds of `plan.REMOVABLE`",
         "rolling._restart": "a pod whose place stays, so that it comes back",
