@@ -243,10 +243,10 @@ spec:
               message: tls.secretName names the Secret of the CA, whose key brokers must not get; choose another name
             - rule: >-
                 !has(self.spec) || !has(self.spec.listeners) || has(self.spec.certificateAuthority) ||
-                self.spec.listeners.all(a, !has(a.tls) || !has(a.tls.issuer) || self.spec.listeners.all(b,
-                !has(b.authentication) || !has(b.authentication.clientCa) ||
-                (b.authentication.clientCa.secretName != a.tls.secretName &&
-                b.authentication.clientCa.secretName != self.metadata.name + '-ca')))
+                !self.spec.listeners.exists(l, has(l.tls) && has(l.tls.issuer)) ||
+                self.spec.listeners.all(a, !has(a.authentication) || !has(a.authentication.clientCa) ||
+                (a.authentication.clientCa.secretName != self.metadata.name + '-ca' && !self.spec.listeners.exists(b,
+                has(b.tls) && has(b.tls.issuer) && b.tls.secretName == a.authentication.clientCa.secretName)))
               reason: FieldValueInvalid
               message: the operator's CA signs no client certificates; set clientCa.secretName to the CA of your clients
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')
