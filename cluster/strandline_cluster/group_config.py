@@ -18,6 +18,10 @@ from strandline_cluster.topic_config import TopicConfig as ConfigKey
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
+LOST_KEY = "strandline.lost"
+"""The key under which DescribeConfigs reports the records that were deleted before a consumer group read them."""
+SHARE_LOST_KEY = "strandline.share.lost"
+"""Like `LOST_KEY`, for the deleted records that a share group has passed on one broker."""
 DROPPED_PREFIX = "strandline.dropped."
 """Followed by `TOPIC-PARTITION`, this is the key under which DescribeConfigs reports a share group's dropped records."""
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.tiered.moto_server import create_bucket
@@ -110,10 +110,10 @@ class Site(DevCluster):
         found = self.query(f'last_over_time(ALERTS{{alertstate=~"{states}"}}[1h])')
         return sorted({row["metric"]["alertname"] for row in found})
 
-    def produce(self, topic, timeout_s=60):
-        """Send a record to each of three partitions, and return whether all were acknowledged in time."""
+    def produce(self, topic, timeout_s=60, count=1):
+        """Send `count` records to each of three partitions, and return whether all were acknowledged in time."""
         producer, errors = Producer({"bootstrap.servers": self.bootstrap, "log_level": 0}), []
-        for partition in range(3):
+        for partition in [0, 1, 2] * count:
             producer.produce(
                 topic, b"x", partition=partition, on_delivery=lambda error, _: errors.append(error)
             )
@@ -194,6 +194,48 @@ def stalled_topic(directory):
         )
 
 
+def overtaken_consumer(directory):
+    with Site(directory, "--config", "log_retention_check_interval_ms=1000") as site, site.prometheus():
+        site.start_working()
+        settings = {"bootstrap.servers": site.bootstrap, "auto.offset.reset": "earliest", "log_level": 0}
+        slow, fast = (Consumer({**settings, "group.id": group}) for group in ("billing", "shipping"))
+
+        def read(consumer, count):
+            assert len(consumer.consume(count, timeout=60)) == count
+            consumer.commit(asynchronous=False)
+
+        def overtake():
+            slow.pause(slow.assignment())
+            assert site.produce("orders", count=16)
+            read(fast, 48)
+            site.run("topics", "alter", "orders", "-c", "retention.ms=30")
+            wait_for(
+                lambda: all(
+                    slow.get_watermark_offsets(partition)[0] == 17 for partition in slow.assignment()
+                ),
+                interval_s=1,
+            )
+            site.run("topics", "alter", "orders", "-c", "retention.ms=3600000")
+            assert site.produce("orders")
+            slow.resume(slow.assignment())
+            for consumer in (slow, fast):
+                read(consumer, 3)
+
+        with contextlib.closing(slow), contextlib.closing(fast):
+            for consumer in (slow, fast):
+                consumer.subscribe(["orders"])
+                read(consumer, 3)
+            report = site.expect("StrandlineGroupLostRecords", overtake)
+            alerts = site.query('ALERTS{alertname="StrandlineGroupLostRecords"}')
+            assert [alert["metric"]["group"] for alert in alerts] == ["billing"]
+            groups = json.loads(site.run("groups", "-o", "json"))["items"]
+            assert [(group["state"], group["lag"], group["lost"]) for group in groups] == [
+                ("stable", 0, 48),
+                ("stable", 0, 0),
+            ]
+            return f"{report}\n{site.run('groups')}"
+
+
 def healthy_restore(directory):
     bucket = ("--bucket", str(directory / "bucket"))
     with Site(directory / "lost", *bucket) as lost:
@@ -221,7 +263,7 @@ def healthy_restore(directory):
         return f"no alert fired; {samples['value'][1]} evaluations saw no broker\n{site.run('status')}"
 
 
-SCENARIOS = (bucket_outage, hung_disk, stalled_topic, healthy_restore)
+SCENARIOS = (bucket_outage, hung_disk, stalled_topic, overtaken_consumer, healthy_restore)
 
 
 @pytest.fixture(scope="module")

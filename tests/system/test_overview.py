@@ -64,7 +64,9 @@ def test_any_broker_reports_the_whole_cluster(tmp_path: Path) -> None:
                         lambda seen: all(one["answers"] for one in seen["brokers"]) and seen["groups"],
                     )
                     assert found["broker"] == broker_id
-                    assert found["groups"] == [{"group": GROUP, "type": "classic", "topic": TOPIC, "lag": 1}]
+                    assert found["groups"] == [
+                        {"group": GROUP, "type": "classic", "topic": TOPIC, "lag": 1, "lost": 0}
+                    ]
                     (topic,) = (one for one in found["topics"] if one["name"] == TOPIC)
                     assert sorted(topic["leaders"]) == [0, 1, 2]
                     held = [three.partition(one, index) for index, one in enumerate(topic["leaders"])]

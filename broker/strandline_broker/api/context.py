@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.lookup import OffsetAt
+from strandline_broker.replica.skips import Skips
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.apis import Registry
 from strandline_cluster.store import ClusterStore
@@ -204,6 +205,11 @@ class PartitionHandle(Protocol):
         """Return the first record with the highest timestamp among those below `end`, or None. Raises as above."""
         ...
 
+    @property
+    def skips(self) -> Skips:
+        """The deleted offsets that consumers have tried to fetch."""
+        ...
+
     async def count_records(self, offset: int, max_batches: int) -> tuple[int, int]:
         """Return how many records a consumer receives from `offset` on, and the offset at which the count stopped."""
         ...
@@ -375,6 +381,10 @@ class BrokerApi(Protocol):
         `current_leader_epoch` raises FENCED_LEADER_EPOCH if it is older than the leader's epoch, and UNKNOWN_LEADER_EPOCH
         if it is newer (KIP-320).
         """
+        ...
+
+    def share_losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
+        """Return the deleted offsets that share groups have passed here, by group and partition. None means unknown."""
         ...
 
     def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:

@@ -17,6 +17,8 @@ from uuid import UUID
 
 from strandline_broker.coordinator.end_offsets import EndOffsets
 from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
+from strandline_broker.coordinator.losses import LossChecker
+from strandline_broker.coordinator.offset_queries import OffsetQueries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
@@ -63,6 +65,7 @@ class GroupCoordinator:
         self,
         config: GroupConfig,
         *,
+        own_id: int,
         view: ClusterView,
         replicas: ReplicaManager,
         clock: Clock,
@@ -108,6 +111,7 @@ class GroupCoordinator:
                 rng=rng,
             ),
         )
+        self.losses = LossChecker(self._runtime, view, OffsetQueries(own_id, view, replicas, connect))
         self._stop_listening = view.on_change(self._on_change)
 
     # -- requests ------------------------------------------------------------------------------------------------------
@@ -224,8 +228,10 @@ class GroupCoordinator:
         if self._share_lifecycle is not None:
             await self._share_lifecycle.close()
         self.end_offsets.close()
+        self.losses.close()
 
     def _on_active(self, slot: Slot[GroupShard]) -> None:
+        slot.machine.losses.start(self.losses.wake)
         self._forget_offsets(slot)
         self._resume_share_groups(slot)
 

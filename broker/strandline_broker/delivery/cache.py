@@ -32,6 +32,9 @@ class SharePartitions:
         self._dropped: dict[tuple[str, TopicIdPartition], int] = {}
         """Offsets dropped since this broker started. A count outlives its share partition, which closes when it is idle."""
         self._has_all_dropped = True
+        self._lost: dict[tuple[str, TopicIdPartition], int] = {}
+        """Like `_dropped`, for the offsets that were deleted before the group finished them."""
+        self._has_all_lost = True
 
     def __len__(self) -> int:
         return len(self._leaders)
@@ -79,6 +82,22 @@ class SharePartitions:
         """Add to the number of ranges in memory."""
         self._range_count += change
 
+    def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that were deleted before a share partition finished them."""
+        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
+        if key in self._lost or len(self._lost) < MAX_SHARE_PARTITIONS:
+            self._lost[key] = self._lost.get(key, 0) + count
+        else:
+            self._has_all_lost = False
+
+    def losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
+        """Return the counts of `count_lost` by group, then by topic and partition. None means that some are missing."""
+        losses: dict[str, dict[tuple[str, int], int]] = {}
+        for (group_id, name), count in self._lost.items():
+            if (partition := self._replicas.find(*name)) is not None:
+                losses.setdefault(group_id, {})[partition.topic, partition.index] = count
+        return losses if self._has_all_lost else None
+
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
         key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
@@ -107,8 +126,9 @@ class SharePartitions:
         for (_, name), leader in list(self._leaders.items()):
             if not leader.is_current or self._replicas.find(*name) is not leader.partition:
                 leader.close(None)
-        for key in [key for key in self._dropped if self._replicas.find(*key[1]) is None]:
-            del self._dropped[key]
+        for counts in (self._dropped, self._lost):
+            for key in [key for key in counts if self._replicas.find(*key[1]) is None]:
+                del counts[key]
 
     def close(self) -> None:
         """Close all share partitions."""

@@ -66,6 +66,9 @@ class Owner(Protocol):
         """Add to the number of ranges in memory."""
         ...
 
+    def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that were deleted before a share partition finished them."""
+
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
         ...
@@ -195,7 +198,8 @@ class SharePartitionLeader:
         # Records whose objects are missing are above this offset. They may return, so they are not archived.
         log_start = partition.log_start_offset
         if log_start > state.start_offset:
-            state.skip(state.start_offset, log_start)
+            if lost := state.skip(state.start_offset, log_start):
+                self._owner.count_lost(self, lost)
             self._clear_read_failures()
             self._proceed()
         offset = state.next_offset()

@@ -34,7 +34,8 @@ from strandline_broker.group import requests
 from strandline_broker.group.classic import protocol as classic_protocol
 from strandline_broker.group.classic.group import ClassicGroup, GroupState
 from strandline_broker.group.consumer.group import ConsumerGroup
-from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.losses import LossLedger
+from strandline_broker.group.outbox import Committer, Outbox
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
     OffsetKey,
@@ -98,8 +99,8 @@ class OffsetTable:
         partitions = None if topics is None else topics.get(key.topic)
         return None if partitions is None else partitions.get(key.partition)
 
-    def put(self, key: OffsetKey, order: int, value: OffsetValue) -> None:
-        """Set an offset."""
+    def put(self, key: OffsetKey, order: int, value: OffsetValue) -> OffsetValue | None:
+        """Set an offset, and return the one that it replaces."""
         self._record_change(key.group_id)
         partitions = self._groups.setdefault(key.group_id, {}).setdefault(key.topic, {})
         old = partitions.get(key.partition)
@@ -109,6 +110,7 @@ class OffsetTable:
             self.text -= len(old[1].metadata)
         self.text += len(value.metadata)
         partitions[key.partition] = order, value
+        return None if old is None else old[1]
 
     def remove(self, key: OffsetKey) -> None:
         """Remove an offset if it exists, and prune containers that become empty."""
@@ -199,10 +201,11 @@ class DeletedTopics(NamedTuple):
 class OffsetStore:
     """Committed offsets of a shard and the changes that are not committed yet."""
 
-    __slots__ = ("_in_flight", "_order", "_transaction_counts", "_transactions", "committed")
+    __slots__ = ("_in_flight", "_order", "_transaction_counts", "_transactions", "committed", "losses")
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
+        self.losses = LossLedger(self)
         # group -> key -> uncommitted changes, oldest first. None is a removal.
         self._in_flight: dict[str, dict[OffsetKey, list[tuple[int, OffsetValue | None]]]] = {}
         # producer id -> offsets that its open transaction holds.
@@ -234,8 +237,10 @@ class OffsetStore:
     def newest(self, key: OffsetKey) -> OffsetValue | None:
         """Return the offset as it will be once all pending appends are committed."""
         changes = self._in_flight.get(key.group_id, {}).get(key)
-        if changes:
-            return changes[-1][1]
+        return changes[-1][1] if changes else self.current(key)
+
+    def current(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the offset that readers see."""
         found = self.committed.get(key)
         return None if found is None else found[1]
 
@@ -283,15 +288,20 @@ class OffsetStore:
         self._in_flight.setdefault(key.group_id, {}).setdefault(key, []).append(change)
         out.record(encode_offset_key(*key), None if value is None else encode_offset_value(value))
         out.append.offsets.append((key, change))
+        if value is None:
+            self.losses.write_tombstone(key, out)
 
     def committed_changes(
-        self, changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]], producer_id: int = -1
+        self,
+        changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]],
+        producer_id: int = -1,
+        committer: Committer = Committer.MEMBER,
     ) -> None:
         """Apply the changes of a committed append. Transactional changes stay pending until the transaction ends."""
         for key, change in changes:
             self._remove_in_flight(key, change)
             order, value = change
-            self._put(key, value, order, producer_id)
+            self._put(key, value, order, producer_id, committer)
 
     def failed_changes(self, changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]]) -> None:
         """Forget the changes of an append that was not written."""
@@ -309,6 +319,7 @@ class OffsetStore:
 
     def _remove(self, key: OffsetKey) -> None:
         self.committed.remove(key)
+        self.losses.forget(key)
         if self._transaction_counts.pop(key, 0):
             for producer_id, table in list(self._transactions.items()):
                 table.remove(key)
@@ -320,13 +331,16 @@ class OffsetStore:
     def replay(self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int) -> None:
         """Apply a record from the log. `order` is the record's log offset."""
         self._order = max(self._order, order)
-        self._put(key, value, order, producer_id)
+        self._put(key, value, order, producer_id, Committer.UNKNOWN)
 
-    def _put(self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int) -> None:
+    def _put(
+        self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int, committer: Committer
+    ) -> None:
         if value is None:
             self._remove(key)
         elif producer_id < 0:
-            self.committed.put(key, order, value)
+            replaced = self.committed.put(key, order, value)
+            self.losses.note_commit(key, replaced, value, committer)
         else:
             table = self._transactions.setdefault(producer_id, OffsetTable())
             if table.get(key) is None:
@@ -344,7 +358,8 @@ class OffsetStore:
                 del self._transaction_counts[key]
             current = self.committed.get(key)
             if committed and (current is None or order > current[0]):
-                self.committed.put(key, order, value)
+                replaced = self.committed.put(key, order, value)
+                self.losses.note_commit(key, replaced, value, Committer.MEMBER)
 
 
 def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
@@ -402,6 +417,9 @@ def commit(
     """Write the offsets of a validated request. A non-transactional commit also renews the session in a classic group."""
     if isinstance(group, ClassicGroup) and request.member_id in group.members and out.append.transaction < 0:
         classic_protocol.renew_session(group, group.members[request.member_id], out)
+    if request.generation_id < 0:
+        had_members = group is not None and bool(group.protocol_type)
+        out.append.committer = Committer.TOOL if had_members else Committer.UNKNOWN
     topics = [
         {
             "name": topic.name,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import TypeAlias
 
 from strandline_broker.errors import ErrorCode
@@ -48,6 +49,17 @@ def response_error(error: ErrorCode) -> ErrorCode:
     return error
 
 
+class Committer(Enum):
+    """The sender of an offset commit, as far as the coordinator can tell."""
+
+    MEMBER = auto()
+    """A member of the group, or a transactional producer."""
+    TOOL = auto()
+    """A client outside a group whose members have all left."""
+    UNKNOWN = auto()
+    """A tool or a consumer that assigns its own partitions, in a group that never had members."""
+
+
 @dataclass(slots=True, eq=False)
 class Append:
     """Uncommitted records, with the responses and callbacks that wait for their outcome.
@@ -63,6 +75,7 @@ class Append:
     tickets: list[tuple[Ticket, FailureBody]] = field(default_factory=list)
     offsets: list[tuple[OffsetKey, tuple[int, OffsetValue | None]]] = field(default_factory=list)
     transaction: int = -1
+    committer: Committer = Committer.MEMBER
     on_committed: list[OnCommitted] = field(default_factory=list)
     on_failed: list[OnFailed] = field(default_factory=list)
 

@@ -7,6 +7,7 @@ fields. A tombstone deletes the key. This package's state machines write the rec
 |---|---|---|---|
 | 0, 1 | group, topic, partition | 0-4 | 4; 1 if the client set a retention time |
 | 2 | group | 0-4 | 3 |
+| 10001 | lost records of a group, topic, partition | 0 | 0; Strandline's own, since format 7 |
 
 `consumer.records` has the types of consumer groups (KIP-848). All other types are skipped.
 
@@ -26,6 +27,7 @@ from strandline_broker.wire import primitives as p
 _LEGACY_OFFSET_KEY = 0
 _OFFSET_KEY = 1
 _GROUP_KEY = 2
+_LOSS_KEY = 10_001
 _GROUP_VALUE_VERSION = 3
 _FIRST_FLEXIBLE_VERSION = 4
 _TOPIC_ID_TAG = 0
@@ -34,6 +36,7 @@ MAX_STRING_BYTES = 0x7FFF
 
 _OFFSET_V3_HEAD = struct.Struct(">hqi")
 _OFFSET_V1_HEAD = struct.Struct(">hq")
+_LOSS_VALUE = struct.Struct(">h16sqq")
 _TWO_INT64 = struct.Struct(">qq")
 _TWO_INT32 = struct.Struct(">ii")
 
@@ -61,6 +64,21 @@ class OffsetValue(NamedTuple):
     commit_timestamp_ms: int
     expire_timestamp_ms: int = -1
     topic_id: UUID = ZERO_UUID
+
+
+class LossKey(NamedTuple):
+    """The key of a loss record, which belongs to a committed offset."""
+
+    offset_key: OffsetKey
+
+
+class LossValue(NamedTuple):
+    """The number of offsets that were deleted before a group read them (`group.losses`)."""
+
+    topic_id: UUID
+    lost: int
+    settled_until: int
+    """Offsets below this add nothing. They are counted, have no records, or were deleted before the group began there."""
 
 
 class MemberValue(NamedTuple):
@@ -111,6 +129,25 @@ def encode_offset_value(value: OffsetValue) -> bytes:
     )
 
 
+def encode_loss_key(key: OffsetKey) -> bytes:
+    """Encode the key of a loss record, which has the fields of an OffsetCommitKey."""
+    return p.INT16.pack(_LOSS_KEY) + encode_offset_key(*key)[p.INT16.size :]
+
+
+def encode_loss_value(value: LossValue) -> bytes:
+    """Encode the value of a loss record."""
+    return _LOSS_VALUE.pack(0, value.topic_id.bytes, value.lost, value.settled_until)
+
+
+def decode_loss_value(data: bytes) -> LossValue:
+    """Decode the value of a loss record. Later versions may append fields. Raises DecodeError (a ValueError)."""
+    try:
+        _, topic_id, lost, settled_until = _LOSS_VALUE.unpack_from(data)
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed loss in the offsets topic: {error}") from error
+    return LossValue(UUID(bytes=topic_id), lost, settled_until)
+
+
 def encode_group_key(group_id: str) -> bytes:
     """Encode a GroupMetadataKey."""
     return p.INT16.pack(_GROUP_KEY) + encode_string(group_id)
@@ -142,15 +179,16 @@ def encode_group_value(value: GroupValue) -> bytes:
     return b"".join(parts)
 
 
-def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
+def decode_key(key: bytes) -> OffsetKey | GroupKey | LossKey | None:
     """Decode a record key, or return None for other record types. Raises DecodeError (a ValueError)."""
     try:
         (kind,) = p.INT16.unpack_from(key)
-        if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY):
+        if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY, _LOSS_KEY):
             group_id, pos = p.read_string(key, 2)
             topic, pos = p.read_string(key, pos)
             (partition,) = p.INT32.unpack_from(key, pos)
-            return OffsetKey(group_id, topic, partition)
+            offset_key = OffsetKey(group_id, topic, partition)
+            return LossKey(offset_key) if kind == _LOSS_KEY else offset_key
         if kind == _GROUP_KEY:
             return GroupKey(p.read_string(key, 2)[0])
     except p.MALFORMED as error:

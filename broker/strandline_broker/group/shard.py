@@ -25,6 +25,7 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import classic_members, heartbeat, membership, migration
 from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.losses import LossLedger
 from strandline_broker.group.modern.group import ModernGroup
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
@@ -32,9 +33,11 @@ from strandline_broker.group.outbox import Append, FailureBody, Outbox, response
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
     GroupKey,
+    LossKey,
     OffsetKey,
     decode_group_value,
     decode_key,
+    decode_loss_value,
     decode_offset_value,
 )
 from strandline_broker.group.registry import GroupRegistry
@@ -105,6 +108,8 @@ class GroupShard:
             if stored is not None:
                 self._groups.record_offset_commit(subject.group_id)
             self._offsets.replay(subject, stored, offset, producer_id)
+        elif isinstance(subject, LossKey):
+            self.losses.replay(subject.offset_key, None if value is None else decode_loss_value(value))
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
         elif (named := consumer_records.KEYS.decode(key)) is not None:
@@ -376,6 +381,17 @@ class GroupShard:
             offsets.delete(group, self._offsets, ticket, request, out)
         return self._finish(out)
 
+    @property
+    def losses(self) -> LossLedger:
+        """The counts of records that were deleted before their group read them."""
+        return self._offsets.losses
+
+    def store_losses(self, limit: int, now_ms: int) -> Effects:
+        """Append at most `limit` changed counts of lost records."""
+        out = self._outbox(now_ms)
+        self.losses.write(limit, out)
+        return self._finish(out)
+
     # -- share state ---------------------------------------------------------------------------------------------
 
     def share_group(self, group_id: str) -> ShareGroup:
@@ -437,6 +453,11 @@ class GroupShard:
     def has_group(self, group_id: str) -> bool:
         """Whether the group exists."""
         return self._groups.get(group_id) is not None
+
+    def has_members(self, group_id: str) -> bool:
+        """Whether the group exists and is not empty."""
+        group = self._groups.get(group_id)
+        return group is not None and not group.is_empty
 
     def is_consumer_group(self, group_id: str) -> bool:
         """Whether the group exists and uses the consumer protocol."""
@@ -558,7 +579,7 @@ class GroupShard:
         if isinstance(token, Append) and token in self._appends:
             del self._appends[token]
             self._confirmed_ms = token.started_ms
-            self._offsets.committed_changes(token.offsets, token.transaction)
+            self._offsets.committed_changes(token.offsets, token.transaction, token.committer)
             for key, (_, value) in token.offsets:
                 if value is not None:
                     self._groups.record_offset_commit(key.group_id)

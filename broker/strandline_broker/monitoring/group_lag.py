@@ -19,13 +19,13 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import itertools
 import logging
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from strandline_broker.api.handlers.list_offsets import COUNT_FROM, LATEST
+from strandline_broker.coordinator.offset_queries import COUNT_FROM, LATEST, request_body
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.monitoring.group_losses import passed_by_share_groups, topic_losses
 from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import RecordCount, batch_limit
@@ -83,6 +83,8 @@ class GroupLag(NamedTuple):
     topic: str
     lag: int
     group_type: str = "classic"
+    lost: int | None = 0
+    """Records that were deleted before the group read them, without `Lags.share_losses`. None means unknown."""
 
 
 class Lags(NamedTuple):
@@ -90,6 +92,17 @@ class Lags(NamedTuple):
 
     shown: list[GroupLag]
     left_out: int
+    share_losses: Sequence[tuple[str, str, int]] = ()
+    """Group, topic and number of the deleted records that share groups have passed in this broker's partitions."""
+
+    def lost_records(self) -> dict[tuple[str, ...], int]:
+        """Return this broker's part of the lost records, by group and topic. Unknown counts are omitted."""
+        lost: dict[tuple[str, ...], int] = {
+            (row.group, row.topic): row.lost for row in self.shown if row.lost is not None
+        }
+        for group, topic, count in self.share_losses:
+            lost[group, topic] = lost.get((group, topic), 0) + count
+        return lost
 
 
 class GroupLags:
@@ -106,21 +119,27 @@ class GroupLags:
     async def compute(self) -> Lags:
         """Compute the current lags. A pair is omitted if the end offset of any of its partitions is unknown."""
         await self._shares.refresh(REQUEST_TIMEOUT_S)
-        await self._fetch_remote_ends()
-        await self._count()
+        losses, _ = await asyncio.gather(
+            topic_losses(self._broker, list(self._shares.by_topic())), self._query_leaders()
+        )
         found: list[GroupLag] = []
         processed = 0
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
-                found.append(GroupLag(group, topic, lag, group_type))
+                lost = losses[group].get(topic, 0) if group in losses else None
+                found.append(GroupLag(group, topic, lag, group_type, lost))
             processed += len(offsets)
             if processed >= _SLICE:
                 processed = 0
                 await asyncio.sleep(0)
         # Use a thread, because there may be a hundred thousand pairs.
-        shown = await asyncio.to_thread(heapq.nsmallest, MAX_LAGS, found, _most_behind)
-        return Lags(shown, len(found) - len(shown))
+        shown = await asyncio.to_thread(largest, found, MAX_LAGS)
+        return Lags(shown, len(found) - len(shown), tuple(passed_by_share_groups(self._broker)[:MAX_LAGS]))
+
+    async def _query_leaders(self) -> None:
+        await self._fetch_remote_ends()
+        await self._count()
 
     def _committed(self) -> Iterator[Progress]:
         """Yield each group's progress in each of its topics that exists."""
@@ -263,7 +282,9 @@ class GroupLags:
                 connection = await self._broker.replication.fetchers.connect(leader)
                 try:
                     for start in range(0, len(wanted), at_once):
-                        request = _request(wanted[start : start + at_once])
+                        request = cold.encode_request_body(
+                            ApiKey.LIST_OFFSETS, _VERSION, request_body(wanted[start : start + at_once])
+                        )
                         body = await connection.request(ApiKey.LIST_OFFSETS, _VERSION, request)
                         topics = cold.decode_response_body(ApiKey.LIST_OFFSETS, _VERSION, body).topics
                         rows += (row for topic in topics for row in topic.partitions)
@@ -287,20 +308,12 @@ def _plan_round(
     return kept, sorted(position for *_, position in heapq.nsmallest(MAX_COUNTS, candidates))
 
 
+def largest(rows: Sequence[GroupLag], limit: int) -> list[GroupLag]:
+    """Return at most `limit` rows, the largest lag first. Up to half are chosen by loss, which often leaves no lag."""
+    lossy = set(heapq.nlargest(limit // 2, (row for row in rows if row.lost), key=lambda row: row.lost or 0))
+    lagging = heapq.nsmallest(limit - len(lossy), (row for row in rows if row not in lossy), _most_behind)
+    return sorted([*lossy, *lagging], key=_most_behind)
+
+
 def _most_behind(lag: GroupLag) -> tuple[int, str, str]:
     return -lag.lag, lag.group, lag.topic
-
-
-def _request(wanted: Sequence[tuple[str, int, int]]) -> bytes:
-    topics = [
-        {
-            "name": topic,
-            "partitions": [
-                {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
-                for _, index, timestamp in rows
-            ],
-        }
-        for topic, rows in itertools.groupby(wanted, key=lambda row: row[0])
-    ]
-    body = {"replica_id": -1, "isolation_level": 0, "topics": topics}
-    return cold.encode_request_body(ApiKey.LIST_OFFSETS, _VERSION, body)

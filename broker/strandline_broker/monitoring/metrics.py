@@ -968,9 +968,16 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
         ("group", "topic"),
     ),
     _Row(
+        "strandline_group_lost_records",
+        _GAUGE,
+        "Offsets of a topic that were deleted before a group read them. Sum it over the brokers. Absent while unknown.",
+        lambda lags: lags.lost_records(),
+        ("group", "topic"),
+    ),
+    _Row(
         "strandline_group_lags_left_out",
         _GAUGE,
-        "Pairs of group and topic omitted from strandline_group_lag_records, which has the 10,000 largest lags.",
+        "Pairs of group and topic omitted from strandline_group_lag_records, which has the 10,000 largest lags and losses.",
         lambda lags: lags.left_out,
     ),
 )

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-import heapq
 import logging
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
@@ -29,7 +28,7 @@ import aiohttp
 import orjson
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.monitoring.group_lag import GroupLag
+from strandline_broker.monitoring.group_lag import GroupLag, largest
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
@@ -121,6 +120,8 @@ class Share:
     lags_left_out: int = 0
     not_loaded: frozenset[str] = frozenset()
     """The topics of which it leads a partition whose manifest is not loaded, so that its bucket sizes are incomplete."""
+    share_losses: list[tuple[str, str, int]] = field(default_factory=list)
+    """See `Lags.share_losses`."""
 
     def to_json(self) -> bytes:
         """Return the body of `/v1/share`."""
@@ -131,6 +132,7 @@ class Share:
                 "lags": self.lags,
                 "lagsLeftOut": self.lags_left_out,
                 "notLoaded": sorted(self.not_loaded),
+                "shareLosses": self.share_losses,
             },
             default=tuple,  # orjson cannot serialize named tuples
         )
@@ -144,13 +146,13 @@ class Share:
             return cls(
                 (int(size), int(free)),
                 {name: TopicShare(*map(float, row[:5])) for name, row in found["topics"].items()},
-                # An older broker sends no type, because it has only classic groups.
-                [
-                    GroupLag(str(group), str(topic), int(lag), *map(str, rest[:1]))
-                    for group, topic, lag, *rest in found["lags"][:MAX_LAGS]
-                ],
+                [_parse_lag(*row) for row in found["lags"][:MAX_LAGS]],
                 int(found["lagsLeftOut"]),
                 frozenset(map(str, found.get("notLoaded", ()))),
+                [
+                    (str(group), str(topic), int(count))
+                    for group, topic, count in found.get("shareLosses", [])[:MAX_LAGS]
+                ],
             )
         except (TypeError, KeyError, AttributeError) as error:
             raise ValueError(f"not a broker's share: {error!r}") from error
@@ -168,6 +170,13 @@ class _Layout:
     replicas: Counter[int] = field(default_factory=Counter)
     moves: list[dict[str, Any]] = field(default_factory=list)
     moving: int = 0
+
+
+def _parse_lag(
+    group: Any, topic: Any, lag: Any, group_type: Any = "classic", lost: Any = None, *_newer: Any
+) -> GroupLag:
+    """Parse a row of a share. Older brokers count no losses, and the oldest have only classic groups."""
+    return GroupLag(str(group), str(topic), int(lag), str(group_type), None if lost is None else int(lost))
 
 
 class Overview:
@@ -224,9 +233,10 @@ class Overview:
         return Share(
             (pressure.total_bytes, pressure.free_bytes),
             {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
-            lags.shown[:MAX_LAGS],
+            largest(lags.shown, MAX_LAGS),
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
             frozenset(not_loaded),
+            list(lags.share_losses[:MAX_LAGS]),
         )
 
     async def build(self) -> Encoded:
@@ -424,7 +434,7 @@ class Overview:
         status = broker.view.cluster.status if broker.view.cluster is not None else {}
         conditions = [*problems(f"Cluster {broker.config.cluster_name}", status), *self._conditions]
         lags = self._current_lags(shares)
-        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda row: row.lag)
+        shown = largest(lags, MAX_LAGS)
         left_out = sum(share.lags_left_out for share in shares.values()) + len(lags) - len(shown)
         return {
             "cluster": broker.config.cluster_name,
@@ -438,7 +448,13 @@ class Overview:
             ],
             "offline": layout.leads[NO_LEADER],
             "groups": [
-                {"group": row.group, "type": row.group_type, "topic": row.topic, "lag": row.lag}
+                {
+                    "group": row.group,
+                    "type": row.group_type,
+                    "topic": row.topic,
+                    "lag": row.lag,
+                    "lost": row.lost,
+                }
                 for row in shown
             ],
             "groupsLeftOut": left_out,
@@ -478,6 +494,10 @@ class Overview:
             for row in share.lags:
                 if (row.group, row.topic) not in found or self._coordinates(broker_id, row.group):
                     found[row.group, row.topic] = row
+        for share in shares.values():
+            for group, topic, count in share.share_losses:
+                if (lag := found.get((group, topic))) is not None and lag.group_type == "share":
+                    found[group, topic] = lag._replace(lost=(lag.lost or 0) + count)
         return list(found.values())
 
     def _coordinates(self, broker_id: int, group: str) -> bool:

@@ -43,6 +43,7 @@ from strandline_broker.replica import record_count
 from strandline_broker.replica.compaction import adopt_incomplete_log
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
+from strandline_broker.replica.skips import Skips
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import NO_SEQUENCE
@@ -163,6 +164,7 @@ class Partition:
         "replica_waiters",
         "replicated_in",
         "replicated_out",
+        "skips",
         "stable_waiters",
         "tier",
         "topic",
@@ -239,8 +241,8 @@ class Partition:
 
         # Bytes since the log was opened, for metrics: from producers, to consumers, and between replicas.
         self.bytes_in = self.bytes_out = self.replicated_in = self.replicated_out = 0
-        # The appends and reads that carried those bytes.
-        self.transfers = 0
+        self.transfers = 0  # the appends and reads that carried those bytes
+        self.skips = Skips()
 
     def __repr__(self) -> str:
         return f"<Partition {self.topic}-{self.index} epoch={self.leader_epoch} leader={self.leader_id}>"

@@ -580,6 +580,10 @@ class Broker:
             return 0
         return self.share_delivery.partitions.deliveries(group_id, (partition.topic_id, index))[1]
 
+    def share_losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
+        """See `BrokerApi.share_losses`."""
+        return {} if self.share_delivery is None else self.share_delivery.partitions.losses()
+
     async def _listen(self) -> None:
         self._endpoints = await Endpoints.open(
             self.config,
@@ -660,6 +664,7 @@ class Broker:
         self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self._end_orphaned_transactions)
         self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
+        self.tasks.keep(self.groups.losses.check_continuously)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_stuck_transactions)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
 

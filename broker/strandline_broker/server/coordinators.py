@@ -74,6 +74,7 @@ class Coordinators:
         )
         self.groups = GroupCoordinator(
             config.group_config(),
+            own_id=config.broker_id,
             view=view,
             replicas=replicas,
             clock=clock,

@@ -272,17 +272,20 @@ class SharePartition:
         entry.delivery_count += 1
         return entry.delivery_count
 
-    def skip(self, first: int, end: int) -> None:
-        """Archive the offsets in `[first, end)` that no member holds, because they have no record for consumers."""
+    def skip(self, first: int, end: int) -> int:
+        """Archive the offsets in `[first, end)` that no member holds, because they have no record. Return their number."""
+        count = max(0, end - self.end_offset)
         if first < self.end_offset:
             for entry in self._overlapping(first, end):
                 if entry.state is _AVAILABLE:
                     (skipped,) = self._cut(max(first, entry.first), min(end, entry.end))
                     self._change(skipped, _ARCHIVED)
+                    count += skipped.end - skipped.first
                     if not skipped.delivery_count:
                         self._in_flight -= skipped.end - skipped.first
         if end > self.end_offset:
             self._change(self._append(end, _AVAILABLE, 0), _ARCHIVED)
+        return count
 
     # -- ending a delivery ---------------------------------------------------------------------------------------------
 

@@ -354,6 +354,19 @@ groups:
           summary: "Group {{ $labels.group }} falls behind on {{ $labels.topic }}"
           description: "Its lag is {{ $value }} records and has been growing for 30 minutes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
+      # The count moves between brokers with its group, and may be above zero in its first sample. increase() handles neither.
+      - alert: StrandlineGroupLostRecords
+        expr: >-
+          sum by (namespace, group, topic) (strandline_group_lost_records) > 0
+          unless sum by (namespace, group, topic) (strandline_group_lost_records)
+          <= last_over_time((sum by (namespace, group, topic) (strandline_group_lost_records))[1h:5m] offset 30m)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} read them"
+          description: "The group has lost {{ $value }} records in all, some of them in the last half hour."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-group-has-lost-records
       - alert: StrandlineShareRecordsDropped
         expr: sum by (namespace) (increase(strandline_share_delivery_limit_records_total[15m])) > 0
         for: 1m

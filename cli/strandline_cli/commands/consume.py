@@ -39,6 +39,7 @@ from strandline_cli.client.positions import (
     PositionType,
     list_offsets,
 )
+from strandline_cli.commands.consume_losses import GapWatch, warn_if_overtaken
 from strandline_cli.commands.words import has_option
 from strandline_cli.output import printable, warn
 from strandline_cli.progress_line import ProgressLine
@@ -197,7 +198,8 @@ def consume(
         reader = _Reader(consumer, wanted, formatter.format, follow=follow, commit=bool(group))
         try:
             if group:
-                reader.join(topic, blocked)
+                warn_if_overtaken(target, admin, group, topic)
+                reader.join(group, topic, blocked)
             else:
                 reader.assign(first, ends)
             printed = reader.run(count)
@@ -294,6 +296,7 @@ class _Reader:
         self._format = format_record
         self._follow = follow
         self._commit = commit
+        self._gaps: GapWatch | None = None
         self._ends: dict[Partition, int] = {}
         self._unfinished: set[Partition] = set()
 
@@ -309,10 +312,12 @@ class _Reader:
             [TopicPartition(*partition, first[partition]) for partition in self._unfinished]
         )
 
-    def join(self, topic: str, blocked: dict[Partition, int]) -> None:
+    def join(self, group: str, topic: str, blocked: dict[Partition, int]) -> None:
         """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
+        gaps = self._gaps = GapWatch(self._consumer, group)
 
         def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
+            gaps.clear()
             self._unfinished = {(partition.topic, partition.partition) for partition in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
@@ -360,6 +365,9 @@ class _Reader:
                 self._handle_error(topic_partition, error, int(message.offset() or 0))
                 continue
             idle_since = None
+            if self._gaps is not None:
+                offset = int(message.offset() or 0)
+                self._gaps.advance(topic_partition, offset, offset + 1)
             end = self._ends.get(topic_partition)
             if end is None or int(message.offset() or 0) < end:
                 scanned += 1
@@ -387,6 +395,8 @@ class _Reader:
             )
         if is_end(topic_partition, error):
             self._unfinished.discard(topic_partition)
+            if self._gaps is not None:
+                self._gaps.advance(topic_partition, offset, offset)
             if self._commit and offset > 0:
                 # Commit past trailing transaction markers, so that tools that subtract offsets show no lag.
                 self._consumer.store_offsets(offsets=[TopicPartition(*topic_partition, offset)])

@@ -12,6 +12,7 @@ import click
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
 from strandline_cli.client.admin.groups import SHARE, Group, no_group, total_lag
+from strandline_cli.client.admin.losses import total_lost
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import (
     Target,
@@ -54,7 +55,10 @@ def groups() -> None:
 @output_option
 @cluster_options
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
-    """List all groups, or the named groups, with their lag."""
+    """List all groups, or the named groups, with their lag.
+
+    The column LOST appears if records were deleted before a group read them.
+    """
     admin, cluster = connect(target)
     known = cluster.listings()
     for name in names:
@@ -62,8 +66,8 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             raise no_group(name, known)
     chosen = sorted(names or known)
     described = cluster.describe([known[name] for name in chosen], skip_failed=not names)
-    lags = cluster.topic_lags(described)
-    if omitted := len(chosen) - len(lags):
+    progress = cluster.topic_progress(described)
+    if omitted := len(chosen) - len(progress):
         warn(
             f"the lag of {plural(omitted, 'group')} is omitted, because it needs the permission Describe on the group "
             "and a response from the group's coordinator"
@@ -73,8 +77,9 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             "group": name,
             "type": known[name].type,
             "state": known[name].state,
-            "topics": list(lags.get(name, ())),
-            "lag": total_lag(lags[name].values()) if name in lags else None,
+            "topics": list(progress.get(name, ())),
+            "lag": total_lag([topic.lag for topic in progress[name].values()]) if name in progress else None,
+            "lost": total_lost(topic.lost for topic in progress[name].values()) if name in progress else None,
         }
         for name in chosen
     ]
@@ -102,8 +107,8 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
         for row in found
     ]
-    print_table(columns, rows)
-    if unknown := [name for name in lags if None in lags[name].values()]:
+    _print_with_losses(columns, rows, [row["lost"] for row in found])
+    if unknown := [row["group"] for row in found if row["group"] in progress and row["lag"] is None]:
         warn(
             f"the lag of {plural(len(unknown), 'group')} is unknown in some partitions; for the others, see: "
             f"strandline groups describe {shlex.quote(min(unknown))}"
@@ -145,10 +150,25 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
             click.echo(printable(f"{key}={value}"))
 
 
+def _print_with_losses(
+    columns: Sequence[str], rows: Sequence[Sequence[Any]], losses: Sequence[int | None]
+) -> None:
+    """Print a table. If a row has lost records, add them as the last column, so that no other column moves."""
+    if not any(losses):
+        print_table(columns, rows)
+        return
+    print_table((*columns, "LOST"), [(*row, lost) for row, lost in zip(rows, losses, strict=True)])
+    warn(
+        "LOST counts records that were deleted before the group read them; check the retention of its topics"
+    )
+
+
 def _print_consumer_group(group: dict[str, Any]) -> None:
     click.echo(f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
-    if rows := [{**part, "host": _host(part["host"])}.values() for part in group["partitions"]]:
-        print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+    keys = ("topic", "partition", "committed", "end", "lag", "client")
+    if rows := [(*(part[key] for key in keys), _host(part["host"])) for part in group["partitions"]]:
+        columns = ("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST")
+        _print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
 
 
 def _print_share_group(group: dict[str, Any]) -> None:
@@ -160,7 +180,8 @@ def _print_share_group(group: dict[str, Any]) -> None:
         for part in group["partitions"]
     ]
     if rows:
-        print_table(("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS"), rows)
+        columns = ("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS")
+        _print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
         counts = [part["dropped"] for part in group["partitions"]]
         click.echo(
             f"records dropped since the leaders started: {'unknown' if None in counts else sum(counts)}"
@@ -190,6 +211,7 @@ def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
                 "committed": progress.committed,
                 "end": progress.end,
                 "lag": progress.lag,
+                "lost": progress.lost,
                 "client": owner.client_id if owner else None,
                 "host": owner.host if owner else None,
                 **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),

@@ -1,7 +1,6 @@
-"""Builds the console's JSON responses from Kafka's admin API. The methods block and are thread-safe.
+"""Sends the console's requests to Kafka's admin API, and returns the types of `results`.
 
-The overview and the topic details have the same fields as the broker's `/v1/overview` and `/v1/topics/NAME`, so that the
-front end displays both with the same code.
+The methods block and are thread-safe.
 """
 
 from __future__ import annotations
@@ -19,13 +18,25 @@ from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE, Group
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import NoResponseError, Target, explain, failed
+from strandline_cli.client.connection import NoResponseError, Target, explain, failed, is_permitted_on_cluster
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.console.results import (
+    AclList,
+    ClusterSummary,
+    GroupDetails,
+    GroupList,
+    PartitionDetails,
+    Settings,
+    TopicDetails,
+    Unavailable,
+    share_settings,
+    split_settings,
+    summarize_cluster,
+)
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
-Json = dict[str, Any]
 MAX_GROUPS: Final = 1_000
 """Groups whose members and lag are listed, in order of name. The others are listed with their state only."""
 MAX_COUNTED_TOPICS: Final = 100
@@ -88,38 +99,17 @@ class Queries:
                 f"no response from {target.server}: {explain(error.args[0])}", error.args[0]
             ) from None
 
-    def overview(self) -> Json:
+    def overview(self) -> ClusterSummary:
         """Return the brokers, and the leaders of all topics that the user may describe."""
         metadata = self._metadata()
         self._topics = metadata.topics
-        leads: Counter[int] = Counter()
-        replicas: Counter[int] = Counter()
-        rows = []
-        for name, topic in sorted(metadata.topics.items()):
-            partitions = [partition for _, partition in sorted(topic.partitions.items())]
-            leads.update(partition.leader for partition in partitions)
-            replicas.update(broker_id for partition in partitions for broker_id in partition.replicas)
-            short = [
-                partition.id for partition in partitions if len(partition.isrs) < len(partition.replicas)
-            ]
-            rows.append(
-                {"name": name, "leaders": [partition.leader for partition in partitions], "short": short}
-            )
-        brokers = [
-            # Metadata omits a broker that is down, but partitions still list it as a replica.
-            _broker(broker_id, metadata.brokers.get(broker_id), leads[broker_id], replicas[broker_id])
-            for broker_id in sorted(metadata.brokers.keys() | replicas.keys())
-        ]
-        return {
-            "cluster": (self._target.server or "").partition(",")[0],
-            "timeMs": time.time_ns() // 1_000_000,
-            "brokers": brokers,
-            "topics": rows,
-            "offline": leads[-1],
-        }
+        target, admin = self.connect()
+        is_restricted = not metadata.topics and not is_permitted_on_cluster(admin, "CREATE")
+        server = (target.server or "").partition(",")[0]
+        return summarize_cluster(metadata, server, time.time_ns() // 1_000_000, is_restricted=is_restricted)
 
-    def topic(self, name: str) -> Json:
-        """Return a topic's partitions and settings. `settings` is None without the permission DescribeConfigs."""
+    def topic(self, name: str) -> TopicDetails:
+        """Return a topic's partitions and settings."""
         _, admin = self.connect()
         partitions = topics.describe_partitions(admin, name)
         ranges = {
@@ -127,28 +117,16 @@ class Queries:
             for partition in partitions
             if partition.start is not None and partition.end is not None
         }
-        stable, counts = known_offsets(admin, ranges, "latest", committed=True), self._count(ranges)
+        stable_offsets = known_offsets(admin, ranges, "latest", committed=True)
+        record_counts = self._count(ranges)
         settings = topics.describe_settings(admin, name)
-        return {
-            "name": name,
-            "partitions": [
-                {
-                    "partition": partition.partition,
-                    "leader": -1 if partition.leader is None else partition.leader,
-                    "replicas": partition.replicas,
-                    "inSync": partition.isr,
-                    "start": partition.start,
-                    "end": partition.end,
-                    "stable": stable.get((name, partition.partition)),
-                    "records": counts.get((name, partition.partition)),
-                }
-                for partition in partitions
-            ],
-            "config": settings
-            and {setting.name: setting.value for setting in settings if not setting.is_default},
-            "defaults": settings
-            and {setting.name: setting.value for setting in settings if setting.is_default},
-        }
+        details = []
+        for info in partitions:
+            partition = name, info.partition
+            details.append(
+                PartitionDetails(info, stable_offsets.get(partition), record_counts.get(partition))
+            )
+        return TopicDetails(name, details, None if settings is None else split_settings(settings))
 
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of records of each topic whose offsets are all known."""
@@ -177,106 +155,37 @@ class Queries:
             partition: cache.get((partition, offsets), len(offsets)) for partition, offsets in ranges.items()
         }
 
-    def groups(self) -> Json:
-        """Return the groups of every type. Consumer and share groups have their member count and their lag by topic."""
+    def groups(self) -> GroupList:
+        """Return the groups of every type, in order of name."""
         groups = self._groups()
-        listed, errors = groups.list_all()
-        consuming = [listing for _, listing in sorted(listed.items()) if listing.is_consuming]
+        by_name, errors = groups.list_all()
+        listings = [by_name[name] for name in sorted(by_name)]
+        consuming = [listing for listing in listings if listing.is_consuming]
         described = groups.describe(consuming[:MAX_GROUPS], skip_failed=True)
-        by_topic = groups.topic_lags(described)
-        rows = []
-        for name, listing in sorted(listed.items()):
-            row: Json = {"name": name, "type": listing.type, "state": listing.state}
-            if group := described.get(name):
-                row |= {"members": len(group.members), "lags": by_topic.get(name)}
-            rows.append(row)
-        return {"groups": rows, "errors": errors}
+        return GroupList(listings, described, groups.topic_progress(described), errors)
 
     def find_group(self, name: str) -> Group:
         """Return a consumer group or a share group."""
         return self._groups().find(name)
 
-    def _share_settings(self, name: str) -> Json:
-        """Return a share group's `config` and `defaults`, as for a topic, or the reason why they are unknown."""
-        found, omitted = group_configs.describe_entries(self.connect()[1], [name])
-        if name in omitted:
-            return {"problem": omitted[name]}
-        entries = [
-            entry for entry in found[name] if entry.name.startswith(("share.", "errors.deadletterqueue."))
-        ]
-        return {
-            "config": {entry.name: entry.value for entry in entries if not entry.is_default},
-            "defaults": {entry.name: entry.value for entry in entries if entry.is_default},
-        }
-
-    def group(self, name: str) -> Json:
+    def group(self, name: str) -> GroupDetails:
         """Return a group's members and its progress in each partition."""
         groups = self._groups()
         group = groups.find(name)
-        return {
-            "name": name,
-            "type": group.type,
-            "state": group.state,
-            "coordinator": group.coordinator,
-            "assignor": group.assignor,
-            "settings": self._share_settings(name) if group.type == SHARE else None,
-            "members": [
-                {
-                    "id": member.member_id,
-                    "client": member.client_id,
-                    "host": member.host,
-                    "instance": member.instance_id,
-                }
-                for member in group.members
-            ],
-            "partitions": [
-                {
-                    "topic": progress.topic,
-                    "partition": progress.partition,
-                    "committed": progress.committed,
-                    "end": progress.end,
-                    "lag": progress.lag,
-                    "member": progress.members[0].member_id
-                    if progress.members and group.type != SHARE
-                    else None,
-                    "members": [member.member_id for member in progress.members],
-                }
-                for progress in groups.partition_lags(group)
-            ],
-        }
+        settings = self._share_settings(name) if group.type == SHARE else None
+        return GroupDetails(group, groups.partition_lags(group), settings)
 
-    def acls(self) -> Json:
+    def _share_settings(self, name: str) -> Settings | Unavailable:
+        _, admin = self.connect()
+        entries, reasons = group_configs.describe_entries(admin, [name])
+        return Unavailable(reasons[name]) if name in reasons else share_settings(entries[name])
+
+    def acls(self) -> AclList | Unavailable:
         """Return all ACLs, or the reason why the broker does not list them."""
         _, admin = self.connect()
         try:
-            found = acls.list_acls(admin)
+            return AclList(acls.list_acls(admin))
         except NoResponseError:
             raise
         except click.ClickException as error:
-            return {"acls": [], "problem": error.message}
-        return {
-            "acls": [
-                {
-                    "principal": acl.principal,
-                    "type": acl.resource_type,
-                    "name": acl.resource_name,
-                    "prefixed": acl.pattern_type == "Prefixed",
-                    "operation": acl.operation,
-                    "permission": acl.permission,
-                    "host": acl.host,
-                }
-                for acl in found
-            ]
-        }
-
-
-def _broker(broker_id: int, node: Any, leads: int, replicas: int) -> Json:
-    return {
-        "id": broker_id,
-        "state": "running" if node else "unavailable",
-        "addresses": [f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"]
-        if node
-        else [],
-        "leads": leads,
-        "replicas": replicas,
-    }
+            return Unavailable(error.message)

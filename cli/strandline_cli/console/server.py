@@ -24,6 +24,7 @@ from aiohttp import web
 from strandline_broker.monitoring import assets
 from strandline_cli.client.connection import NoResponseError, explain, read_headers
 from strandline_cli.console import payloads, records, skipping
+from strandline_cli.console.responses import acls_json, group_json, groups_json, overview_json, topic_json
 from strandline_cli.schemas.records import json_line
 from strandline_cluster.store import StoreError
 
@@ -105,9 +106,9 @@ class ConsoleServer:
             "overview": self._overview,
             f"topics/{_TOPIC}": self._topic,
             "counts": lambda request: run(lambda: queries.record_counts(request.query.getall("topic", []))),
-            "groups": lambda _: run(queries.groups),
+            "groups": lambda _: run(lambda: groups_json(queries.groups())),
             "group": self._group,
-            "acls": lambda _: run(queries.acls),
+            "acls": lambda _: run(lambda: acls_json(queries.acls())),
         }
         if (objects := self._objects) is not None:
             cached["users"] = lambda _: objects.users()
@@ -184,17 +185,21 @@ class ConsoleServer:
         }
 
     async def _overview(self, _: web.Request) -> dict[str, Any]:
-        overview = await self._query_workers.run(self._queries.overview)
+        overview = await self._query_workers.run(lambda: overview_json(self._queries.overview()))
         if self._objects is not None:
             overview["cluster"] = self._objects.cluster
         return await self._status.extend_overview(overview)
 
     async def _topic(self, request: web.Request) -> dict[str, Any]:
-        topic = await self._query_workers.run(lambda: self._queries.topic(request.match_info["name"]))
+        topic = await self._query_workers.run(
+            lambda: topic_json(self._queries.topic(request.match_info["name"]))
+        )
         return await self._status.extend_topic(topic)
 
     async def _group(self, request: web.Request) -> dict[str, Any]:
-        group = await self._query_workers.run(lambda: self._queries.group(request.query.get("name", "")))
+        group = await self._query_workers.run(
+            lambda: group_json(self._queries.group(request.query.get("name", "")))
+        )
         return await self._status.extend_group(group)
 
     async def _search(self, request: web.Request) -> web.Response:

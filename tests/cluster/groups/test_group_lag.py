@@ -45,7 +45,9 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
                     one.config.broker_id for i in range(3) if (one := three.leader(i)) not in (None, broker)
                 )
                 await three.crash(gone, seen=False)
-                assert (await lags.compute()).shown == [GroupLag("g", TOPIC, 4)], "what it said last counts"
+                assert (await lags.compute()).shown == [GroupLag("g", TOPIC, 4, lost=None)], (
+                    "what it said last counts"
+                )
                 assert (await GroupLags(broker).compute()).shown == [], (
                     "nobody knows where its partition ends"
                 )

@@ -19,6 +19,7 @@ from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
+from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.mode import fixed_schedule
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.mutants import delete_topic
@@ -116,7 +117,7 @@ EXAMPLES = {
         (Compaction, Tiering, Deletion, Moves, Policies, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
-    "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "groups": Example((Groups, Losses, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "load": Example((Balancing, Contention), _LOAD),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.simulation.journal import TopicPartition
     from tests.simulation.mutant import Patch
 
-_GROUP = "mixed"
+GROUP = "mixed"
 _MEMBERS = 3
 _OFFSETS_PER_S = 2
 """Committed offsets grow at this rate, so they stay below the end of busy logs and pass the end of quiet ones."""
@@ -117,10 +117,10 @@ class Member:
         client = self.client
         if self._coordinator < 0:
             await client.refresh()
-            found = await client.ask_any(lambda cid, name: messages.find_coordinator(cid, name, _GROUP), 2.0)
+            found = await client.ask_any(lambda cid, name: messages.find_coordinator(cid, name, GROUP), 2.0)
             error, self._coordinator = messages.read_coordinator(found)
             self._check(error)
-        body = {"group_id": _GROUP, **fields}
+        body = {"group_id": GROUP, **fields}
         timeout_s = 7.0 if key in (ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP) else 3.0
         data = await client.ask(
             self._coordinator, lambda cid, name: cold.encode_request(key, version, cid, name, body), timeout_s
@@ -204,8 +204,7 @@ class Member:
         client, owned, sent = self.client, self.owned, self.client.loop.time()
         position = int(sent * _OFFSETS_PER_S)
         attempts = {
-            partition: self._world.history.add_commit(_GROUP, partition, position, sent)
-            for partition in owned
+            partition: self._world.history.add_commit(GROUP, partition, position, sent) for partition in owned
         }
         offset = {"committed_offset": position, "committed_metadata": ""}
         topics = [

@@ -22,6 +22,7 @@ from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
+from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.old_store import OldStore
 from tests.simulation.combined.old_volumes import OldVolumes
@@ -64,6 +65,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Moves,
     Policies,
     Groups,
+    Losses,
     Unclean,
     DeadLetters,
     Shares,

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
@@ -26,6 +27,8 @@ USERS = {
     "watcher": [("topic", "plain", "Describe"), ("group", "own", "Describe")],
     "tuner": [("topic", "plain", "AlterConfigs"), ("group", "own", "AlterConfigs")],
     "owner": [("topic", "new", "Create"), ("topic", "new", "Delete"), ("group", "own", "Delete")],
+    "auditor": [("topic", "expired", "Describe"), ("group", "late", "Describe")],
+    "neighbour": [("group", "late", "Describe")],
 }
 
 
@@ -122,7 +125,7 @@ def setup(tmp_path_factory: pytest.TempPathFactory):
         strandline("apply", "--data-dir", made.cluster.data_dir, "-f", "-", stdin="\n---\n".join(documents))
         made.run("topics create plain txn open")
         for user, permissions in USERS.items():
-            if user not in ("tuner", "owner"):
+            if user not in ("tuner", "owner", "auditor", "neighbour"):
                 wanted = ["topics", "-o", "name", "--properties", made.properties(user)]
                 wait_for(
                     lambda wanted=wanted, name=permissions[0][1]: invoke(*wanted).stdout == f"topic/{name}\n"
@@ -221,3 +224,24 @@ def test_consume_stops_before_an_open_transaction_and_says_so(setup: Setup) -> N
     result = setup.run("consume open --from -3 -X isolation.level=read_uncommitted")
     assert (result.stdout, result.stderr) == ("pending\ny\nz\n", "")
     producer.abort_transaction(120)
+
+
+def test_lost_records_need_only_describe_on_the_group_and_the_topic(setup: Setup) -> None:
+    admin = AdminClient({"bootstrap.servers": setup.cluster.bootstrap, **QUIET})
+    setup.run("topics create expired --partitions 1")
+    setup.run("produce expired", stdin="x\n" * 50)
+    setup.commit("late", "expired", 2)
+    assert "LOST" not in setup.run("groups describe late").stdout
+    (deletion,) = admin.delete_records([TopicPartition("expired", 0, 50)]).values()
+    deletion.result()
+    assert "group late lost 48 records of expired" in setup.run("consume expired --group late").stderr
+    assert setup.run("groups list late").stdout.split()[4:] == ["LOST", "late", "empty", "0", "expired", "48"]
+
+    def describe_as(user):
+        result = invoke("groups", "describe", "late", "-o", "json", "--properties", setup.properties(user))
+        return [(row["committed"], row["lost"]) for row in json.loads(result.stdout)["partitions"]]
+
+    assert describe_as("auditor") == [(50, 48)]
+    assert describe_as("neighbour") == []
+    setup.run("groups delete late")
+    setup.run("topics delete expired")

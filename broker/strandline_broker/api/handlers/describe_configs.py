@@ -6,18 +6,22 @@ dynamic if a Kafka client did. Loggers return INVALID_REQUEST, and client metric
 A request for a group may name keys `strandline.dropped.TOPIC-PARTITION`. The partition's leader then reports how many
 records the share group has dropped since that broker started.
 
+A request that names only the key `strandline.lost`, or only `strandline.share.lost`, returns the groups' lost records. Like
+committed offsets, these need Describe on the group and the topic. The key itself is returned if this broker has the counts.
+A key `KEY.TOPIC-PARTITION` follows for each count that is not zero, with a null value if the count is unknown.
+
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Collection, Iterable, Mapping
 from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.answer_rows import encode_limited_rows
-from strandline_broker.api.authorization import DESCRIBE_TOPIC
+from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC
 from strandline_broker.api.configs import (
     ConfigEntry,
     ConfigSource,
@@ -37,7 +41,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
-from strandline_cluster.group_config import DROPPED_PREFIX
+from strandline_cluster.group_config import DROPPED_PREFIX, LOST_KEY, SHARE_LOST_KEY
 from strandline_cluster.model import ALL_BROKERS
 from strandline_cluster.topic_config import ConfigType
 
@@ -62,6 +66,9 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {others}.",
         )
         return {"results": [_error_row(resource, excess) for resource in resources.values()]}
+    for key in (LOST_KEY, SHARE_LOST_KEY):
+        if others and all(_names_only(resource, key) for resource in resources.values()):
+            return _describe_losses(broker, request, resources.values(), key)
     return encode_limited_rows(
         request,
         "results",
@@ -70,6 +77,49 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         error_row=_error_row,
         build_response=lambda rows: {"results": rows},
     )
+
+
+def _names_only(resource: Any, key: str) -> bool:
+    return resource.resource_type == ResourceType.GROUP and tuple(resource.configuration_keys or ()) == (key,)
+
+
+async def _describe_losses(
+    broker: BrokerApi, request: Request, resources: Collection[Any], key: str
+) -> Mapping[str, Any]:
+    names = [resource.resource_name for resource in resources]
+    permitted = [name for name in names if broker.access.may(request.connection, DESCRIBE_GROUP, name)]
+    losses: Mapping[str, Mapping[tuple[str, int], int | None]] = {}
+    if key == LOST_KEY:
+        losses = await broker.groups.losses.report(permitted)
+    elif (passed := broker.share_losses()) is not None:
+        losses = {name: passed.get(name, {}) for name in permitted}
+    describer = _Describer(broker, request)
+    response = encode_limited_rows(
+        request,
+        "results",
+        resources,
+        describe=lambda resource: describer.describe_losses(
+            resource, key, losses.get(resource.resource_name)
+        ),
+        error_row=_error_row,
+        build_response=lambda rows: {"results": rows},
+    )
+    return response if isinstance(response, Mapping) else await response
+
+
+def _count_entry(key: str, count: int | None) -> ConfigEntry:
+    value = None if count is None else str(count)
+    return ConfigEntry(key, value, ConfigType.LONG, "", ConfigSource.UNKNOWN, read_only=True, synonyms=())
+
+
+def _result_row(resource: Any, configs: list[dict[str, Any]]) -> dict[str, Any]:
+    return {
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "resource_type": resource.resource_type,
+        "resource_name": resource.resource_name,
+        "configs": configs,
+    }
 
 
 def _error_row(resource: Any, error: KafkaError) -> dict[str, Any]:
@@ -109,13 +159,22 @@ class _Describer:
                 configs += map(self._row, self._dropped_entries(name, sorted(keys)))
         except KafkaError as error:
             return _error_row(resource, error)
-        return {
-            "error_code": ErrorCode.NONE,
-            "error_message": None,
-            "resource_type": resource.resource_type,
-            "resource_name": resource.resource_name,
-            "configs": configs,
-        }
+        return _result_row(resource, configs)
+
+    def describe_losses(
+        self, resource: Any, key: str, counts: Mapping[tuple[str, int], int | None] | None
+    ) -> dict[str, Any]:
+        """Return the result with a group's lost records. `counts` is None if this broker does not have them."""
+        access = self._broker.access
+        if denial := access.denial(self._connection, DESCRIBE_GROUP, resource.resource_name):
+            return _error_row(resource, denial)
+        if counts is None:
+            return _result_row(resource, [])
+        entries = [_count_entry(key, None)]
+        for (topic, index), count in counts.items():
+            if access.may(self._connection, DESCRIBE_TOPIC, topic):
+                entries.append(_count_entry(f"{key}.{topic}-{index}", count))
+        return _result_row(resource, [self._row(entry) for entry in entries])
 
     def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:
         for key in keys:
@@ -123,9 +182,7 @@ class _Describer:
             if match is None or not self._broker.access.may(self._connection, DESCRIBE_TOPIC, match[1]):
                 continue
             if (count := self._broker.dropped_records(group_id, match[1], int(match[2]))) is not None:
-                yield ConfigEntry(
-                    key, str(count), ConfigType.LONG, "", ConfigSource.UNKNOWN, read_only=True, synonyms=()
-                )
+                yield _count_entry(key, count)
 
     def _rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
         if resource_type != ResourceType.TOPIC:

@@ -515,13 +515,13 @@ class FetchHandler:
         if partition is not None:
             self.failures.fetch_failed(partition, target.fetch_offset, error.code, error.message)
         row = error_row(self._replicas, target, error, partition)
-        if (
-            error.code is ErrorCode.OFFSET_OUT_OF_RANGE
-            and partition is not None
-            and partition.tier is not None
-        ):
-            return (*row[:_ROW_START], partition.tier.readable_from, *row[_ROW_START + 1 :])
-        return row
+        if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE or partition is None:
+            return row
+        if partition.tier is None:
+            partition.skips.add(target.fetch_offset, partition.log.start_offset)
+            return row
+        partition.skips.add(target.fetch_offset, partition.tier.readable_from)
+        return (*row[:_ROW_START], partition.tier.readable_from, *row[_ROW_START + 1 :])
 
     def _records(
         self,

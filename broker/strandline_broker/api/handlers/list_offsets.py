@@ -8,9 +8,8 @@ Version notes: v2 isolation level, v4 leader epochs (KIP-320), v5 OFFSET_NOT_AVA
 before), v7 max timestamp (-3, KIP-734), v8 earliest local (-4, KIP-405), v9 latest tiered (-5, KIP-1005), v10
 timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
 
-On the inter-broker listener only, the timestamp `COUNT_FROM - offset` requests a count of records from that offset
-(`replica.record_count`). The row has the count as its timestamp, and the offset at which the count stopped. An older broker
-responds with UNSUPPORTED_VERSION.
+On the inter-broker listener only, timestamps from `COUNT_FROM` down request a count of records or a skip
+(`coordinator.offset_queries`). A broker without counts responds with UNSUPPORTED_VERSION. Skips need format 7.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from typing import Any
 
 from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, PartitionHandle, Request
+from strandline_broker.coordinator.offset_queries import COUNT_FROM, SKIP_FROM
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.replica.record_count import batch_limit
@@ -35,7 +35,6 @@ MAX_TIMESTAMP = -3
 EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
-COUNT_FROM = -1000
 
 _MIN_VERSION = {
     LATEST: 1,
@@ -81,7 +80,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
 
 
 async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Count records for a group coordinator, which may name a partition once for each committed offset."""
+    """Count records or find skips for a group coordinator, which may name a partition once per committed offset."""
     max_batches = batch_limit(sum(len(topic.partitions) for topic in request.body.topics))
     topics = []
     for topic in request.body.topics:
@@ -90,8 +89,11 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
             found, error = _NOT_FOUND, ErrorCode.NONE
             try:
                 partition = broker.partition(topic.name, part.partition_index)
-                records, end = await partition.count_records(COUNT_FROM - part.timestamp, max_batches)
-                found = (records, end, partition.leader_epoch)
+                if part.timestamp <= SKIP_FROM:
+                    result = partition.skips.first_from(SKIP_FROM - part.timestamp)
+                else:
+                    result = await partition.count_records(COUNT_FROM - part.timestamp, max_batches)
+                found = (*result, partition.leader_epoch)
             except KafkaError as failure:
                 error = failure.code
             rows.append(_result_row(request, part, found, error))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from strandline_cli.client.admin import groups, share_groups
 from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
+from strandline_cli.client.admin.losses import total_lost, with_losses
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
@@ -17,6 +18,13 @@ from strandline_cli.client.positions import Partition
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
+
+
+class TopicProgress(NamedTuple):
+    """A group's lag and lost records in a topic. None means unknown."""
+
+    lag: int | None
+    lost: int | None
 
 
 class AllGroups:
@@ -122,18 +130,31 @@ class AllGroups:
 
         A lag is None if that of any partition is unknown. A group is omitted if its offsets cannot be read.
         """
-        consumers = {name: group for name, group in described.items() if group.type != SHARE}
-        found = groups.topic_lags(self._target, self._admin, consumers, topics)
-        shared = [group for group in described.values() if group.type == SHARE]
-        for name, rows in self._share_lags(shared, topics, skip_failed=True).items():
-            found[name] = groups.sum_by_topic((row.topic, row.lag) for row in rows)
-        return found
+        return {
+            name: groups.sum_by_topic((row.topic, row.lag) for row in rows)
+            for name, rows in self._group_lags(described, topics).items()
+        }
+
+    def topic_progress(self, described: Mapping[str, Group]) -> dict[str, dict[str, TopicProgress]]:
+        """Like `topic_lags`, with the lost records beside each lag."""
+        by_group = with_losses(self._admin, self._protocol, described, self._group_lags(described, None))
+        return {name: _progress_by_topic(rows) for name, rows in by_group.items()}
 
     def partition_lags(self, group: Group) -> list[PartitionLag]:
-        """Return a group's progress in each partition that has an offset or is assigned to a member."""
+        """Return a group's lag and lost records in each partition that has an offset or is assigned to a member."""
         if group.type == SHARE:
-            return self._share_lags([group], None, skip_failed=False)[group.name]
-        return groups.partition_lags(self._target, self._admin, group)
+            by_group = self._share_lags([group], None, skip_failed=False)
+        else:
+            by_group = {group.name: groups.partition_lags(self._target, self._admin, group)}
+        return with_losses(self._admin, self._protocol, {group.name: group}, by_group)[group.name]
+
+    def _group_lags(
+        self, described: Mapping[str, Group], topics: Collection[str] | None
+    ) -> dict[str, list[PartitionLag]]:
+        consumers = {name: group for name, group in described.items() if group.type != SHARE}
+        shared = [group for group in described.values() if group.type == SHARE]
+        by_group = groups.group_lags(self._target, self._admin, consumers, topics)
+        return by_group | self._share_lags(shared, topics, skip_failed=True)
 
     def _share_lags(
         self, shared: Iterable[Group], topics: Collection[str] | None, *, skip_failed: bool
@@ -175,6 +196,14 @@ class AllGroups:
                     PartitionLag(*partition, start, ends.get(partition), smaller, members.get(partition, []))
                 )
         return found
+
+
+def _progress_by_topic(rows: Iterable[PartitionLag]) -> dict[str, TopicProgress]:
+    totals: dict[str, TopicProgress] = {}
+    for row in rows:
+        lag, lost = totals.get(row.topic, TopicProgress(0, 0))
+        totals[row.topic] = TopicProgress(groups.total_lag((lag, row.lag)), total_lost((lost, row.lost)))
+    return totals
 
 
 def connect(target: Target) -> tuple[AdminClient, AllGroups]:

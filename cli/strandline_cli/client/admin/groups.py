@@ -90,6 +90,8 @@ class PartitionLag:
     end: int | None
     lag: int | None
     members: list[Member]
+    lost: int | None = None
+    """The records that were deleted before the group read them, or None if that is unknown."""
 
 
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
@@ -188,31 +190,27 @@ def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partiti
             check(row, f"{topic.name}-{row.partition_index}")
 
 
-def topic_lags(
+def group_lags(
     target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
-) -> dict[str, dict[str, int | None]]:
-    """Return each group's lag in `topics`, or in all its topics.
+) -> dict[str, list[PartitionLag]]:
+    """Like `partition_lags`, for many groups and only in `topics`, if these are given.
 
-    A topic's lag is the sum of the lags that `partition_lags` reports, or None if any of them is unknown. A group is
-    omitted if its offsets cannot be read. A topic is omitted if the group's offsets in it are a copier's.
+    A group is omitted if its offsets cannot be read. A topic is omitted if the group's offsets in it are a copier's.
     """
-    by_group = {
-        name: {
+    committed = committed_offsets(admin, groups, skip_failed=True)
+    by_group = {}
+    for name, offsets in committed.items():
+        by_group[name] = {
             partition: offset
-            for partition, offset in _read_positions(groups[name], committed).items()
+            for partition, offset in _read_positions(groups[name], offsets).items()
             if topics is None or partition[0] in topics
         }
-        for name, committed in committed_offsets(admin, groups, skip_failed=True).items()
-    }
     by_group = _without_copiers(admin, groups, by_group)
     positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = end_offsets(admin, {partition for partition, _ in positions})
     lag_by_position = lags(target, admin, positions, ends)
     return {
-        name: sum_by_topic(
-            (partition[0], lag_by_position.get((partition, offset)))
-            for partition, offset in sorted(offsets.items())
-        )
+        name: _rows(groups[name], committed[name], offsets, ends, lag_by_position)
         for name, offsets in by_group.items()
     }
 
@@ -233,11 +231,21 @@ def total_lag(parts: Collection[int | None]) -> int | None:
 def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
     committed = committed_offsets(admin, [group.name])[group.name]
-    readers = group.members_by_partition()
     positions = _read_positions(group, committed)
     ends = end_offsets(admin, positions)
     consumed = _without_copiers(admin, {group.name: group}, {group.name: positions})[group.name]
     lag_by_position = lags(target, admin, consumed.items(), ends)
+    return _rows(group, committed, positions, ends, lag_by_position)
+
+
+def _rows(
+    group: Group,
+    committed: Offsets,
+    positions: Offsets,
+    ends: Offsets,
+    lag_by_position: Mapping[tuple[Partition, int], int],
+) -> list[PartitionLag]:
+    readers = group.members_by_partition()
     return [
         PartitionLag(
             *partition,

@@ -57,7 +57,7 @@ def test_unknown_fields_from_a_newer_broker_are_ignored() -> None:
     assert Share.from_json(told) == share
     newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"consumer"]', b'"consumer","new"]')
     assert newer != told
-    assert Share.from_json(told.replace(b',"consumer"', b"")).lags == [("g", "t", 7, "classic")]
+    assert Share.from_json(told.replace(b',"consumer",0', b"")).lags == [("g", "t", 7, "classic", None)]
     assert Share.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
 
 

@@ -288,7 +288,7 @@ def test_a_sum_of_lags_is_unknown_if_a_partition_is_offline(monkeypatch: pytest.
         groups, "lags", lambda *_: {(("partly", 1), 1): 4, (("online", 0), 1): 0, (("online", 1), 1): 2}
     )
     group = groups.Group("g", "classic", "empty", 0, "", [])
-    assert groups.topic_lags(None, None, {"g": group}) == {
+    assert AllGroups(None, None, None).topic_lags({"g": group}) == {
         "g": {"offline": None, "partly": None, "online": 2}
     }
     assert (groups.total_lag([0, None]), groups.total_lag([0, 2])) == (None, 2)
@@ -318,7 +318,7 @@ def test_the_offsets_of_a_copier_have_no_lag(monkeypatch, name, topic, has_membe
     group = groups.Group(
         name, "classic", "empty", 0, "", [groups.Member("m", "c", "h", None, [])] * has_member
     )
-    assert groups.topic_lags(None, admin, {name: group}) == {name: {topic: lag} if lag else {}}
+    assert AllGroups(None, admin, None).topic_lags({name: group}) == {name: {topic: lag} if lag else {}}
     assert groups.partition_lags(None, admin, group) == [groups.PartitionLag(topic, 0, 1, 5, lag, [])]
 
 

@@ -32,11 +32,12 @@ export function sample(name, source, value) {
 
 export const samplesOf = (name) => series.get(name)?.samples ?? [];
 
-/** Return the recent change per second, or null if the series is too short to tell. */
+/** Return the recent change per second, or null if the series is too short to tell. A slow change needs the whole series. */
 export function changePerSecond(samples) {
   const [now, last] = samples.at(-1) ?? [];
-  const [then, first] = samples.find(([time]) => now - time <= RATE_WINDOW_MS) ?? [];
-  return now - then > 2000 ? (1000 * (last - first)) / (now - then) : null;
+  const changeSince = ([then, first] = []) => (now - then > 2000 ? (1000 * (last - first)) / (now - then) : null);
+  const recent = changeSince(samples.find(([time]) => now - time <= RATE_WINDOW_MS));
+  return recent === 0 ? changeSince(samples[0]) : recent;
 }
 
 export function observeOverview(overview) {

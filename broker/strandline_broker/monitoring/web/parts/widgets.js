@@ -82,13 +82,22 @@ export function sparkline(samples) {
   );
 }
 
-/** Describe whether a lag is growing or shrinking. */
-export function lagTrend(samples) {
+/** Describe whether a lag is growing or shrinking. A group that has lost records is never called caught up. */
+export function lagTrend(samples, lost) {
   const [change, lag] = [changePerSecond(samples), samples.at(-1)?.[1]];
-  if (lag === 0) return muted("caught up");
+  if (lag === 0) return lost > 0 ? h("span.warn", "records lost") : muted("caught up");
   if (change === null) return null;
-  if (Math.abs(change) < 0.5) return muted("steady");
-  return change > 0 ? h("span.warn", `+${number(change)}/s`) : `−${number(-change)}/s, ${duration((1000 * lag) / -change)} left`;
+  if (change === 0) return muted("steady");
+  const speed = Math.abs(change);
+  const rate = speed >= 1 ? `${number(speed)}/s` : `${number(Math.max(60 * speed, 1))}/min`;
+  return change > 0 ? h("span.warn", `+${rate}`) : `−${rate}, ${duration((1000 * lag) / speed)} left`;
+}
+
+const lostCount = (lost) => (lost > 0 ? h("strong.bad", number(lost)) : number(lost));
+
+/** Return a table's column of the records that were deleted before a group read them, or false if no row has any. */
+export function lostColumn(rows, lostOf) {
+  return rows.some((row) => lostOf(row) > 0) && { title: "Lost", numeric: true, cell: (row) => lostCount(lostOf(row)), sort: lostOf };
 }
 
 export function groupState(state) {

@@ -4,12 +4,12 @@
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { UNKNOWN, compact, completeSum, duration, isKnown, number, plural, sentence, visible } from "../lib/format.js";
-import { watchGroups } from "../lib/groups.js";
+import { totalLost, watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
 import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, lostColumn, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
 
 // Three times the default of auto.commit.interval.ms.
 const STALLED_AFTER_MS = 15_000;
@@ -48,16 +48,19 @@ function details(group) {
   const isShare = group.type === "share";
   const lag = partitions.length > 0 ? completeSum(partitions, (one) => one.lag) : null;
   const total = (valueOf) => number(partitions.length > 0 ? completeSum(partitions, valueOf) : null);
+  const lost = totalLost(partitions.map((partition) => partition.lost));
   const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
   return [
     tiles(
-      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag))],
+      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag), lost)],
+      ["Lost", compact(lost), "deleted unread"],
       isShare && ["In flight", total((one) => one.inFlight), "records"],
       isShare && ["Dropped", total((one) => one.dropped), "since leader start"],
       ["Members", number(members.size), plural(partitions.length, "partition")],
       ["Type", groupType(group.type), group.assignor && `${visible(group.assignor)} assignor`],
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
     ),
+    lost > 0 && lossNotice(lost, partitions),
     stalled.length > 0 && stallNotice(stalled, members),
     group.settings?.config && card("Dead-letter topic", deadLetters(group.settings.config)),
     card("Members", memberTable([...members.values()], isShare)),
@@ -71,6 +74,16 @@ function deadLetters(config) {
   if (!topic) return h("p.footnote", "None. The group drops records that are rejected or reach the delivery limit.");
   const hasPayloads = config["errors.deadletterqueue.copy.record.enable"] === "true";
   return h("p.footnote", topicLink(topic), ` gets a letter for each failed record, ${hasPayloads ? "with" : "without"} its key and value.`);
+}
+
+function lossNotice(lost, partitions) {
+  const { topic } = partitions.reduce((worst, partition) => (partition.lost > worst.lost ? partition : worst));
+  return notice(
+    "bad",
+    h("strong", `This group has lost ${plural(lost, "record")}. `),
+    "Lost records were deleted before the group read them, and the lag does not include them. ",
+    h("a", { href: href(["topics", topic, "settings"]) }, `Check the retention of ${topic}`),
+  );
 }
 
 function stallNotice([worst, ...others], members) {
@@ -127,6 +140,7 @@ function partitionTable(partitions, members, isShare) {
       { title: isShare ? "Start offset" : "Committed", numeric: true, cell: (one) => number(one.committed) },
       { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
       { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
+      lostColumn(partitions, (partition) => partition.lost),
       isShare && { title: "In flight", numeric: true, wide: true, cell: (one) => number(one.inFlight), sort: (one) => one.inFlight },
       isShare && { title: "Dropped", numeric: true, wide: true, cell: (one) => number(one.dropped), sort: (one) => one.dropped },
       { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), linkOf(one)) },
@@ -136,15 +150,17 @@ function partitionTable(partitions, members, isShare) {
 
 function lagByTopic(app) {
   const group = watchGroups(app).data.groups.find((one) => one.name === app.route.name);
+  const rows = Object.entries(group?.lags ?? {});
   return card(
     "Lag by topic",
     table({
       label: "Lag by topic",
-      rows: Object.entries(group?.lags ?? {}),
+      rows,
       whenEmpty: empty("No committed offsets"),
       columns: [
         { title: "Topic", cell: ([topic]) => topicLink(topic) },
         { title: "Lag", numeric: true, cell: ([, lag]) => number(lag) },
+        lostColumn(rows, ([topic]) => group.losses[topic]),
       ],
     }),
   );

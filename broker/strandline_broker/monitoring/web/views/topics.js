@@ -31,7 +31,9 @@ export function topicsView(app) {
         rows: filtered(overview.topics.filter((topic) => withInternal || !isInternal(topic)), (topic) => topic.name),
         order: "Topic",
         onPage: watchCounts,
-        whenEmpty: empty("No topics", "Create one with ", h("code", "strandline topics create NAME"), app.isConsole ? ". Topics that your user may not describe are hidden." : "."),
+        whenEmpty: overview.restricted
+          ? empty("No topics that your user may describe", "The cluster may have others. An administrator can grant you Describe on them.")
+          : empty("No topics", "Create one with ", h("code", "strandline topics create NAME"), app.isConsole ? ". Topics that your user may not describe are hidden." : "."),
         columns: [
           { title: "Topic", cell: (topic) => [topicLink(topic.name), topicBadge(topic)], sort: (topic) => topic.name },
           { title: "Partitions", numeric: true, cell: (topic) => number(topic.leaders.length), sort: (topic) => topic.leaders.length },

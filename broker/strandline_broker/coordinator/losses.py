@@ -1,0 +1,266 @@
+"""Checks committed offsets against the partitions' leaders, to count the records that groups have lost.
+
+`group.losses` has the terms and the rules. Offsets that have moved are checked in the background, because leaders forget
+skips. Other offsets are checked only when a client or a scrape requests their count, so idle groups cause no requests.
+Checks may run concurrently, because the ledger ignores an outdated one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
+
+from strandline_broker.coordinator.offset_queries import (
+    COUNT_FROM,
+    EARLIEST,
+    LATEST,
+    MAX_QUERIED_OFFSET,
+    SKIP_FROM,
+    OffsetQueries,
+    Query,
+)
+from strandline_broker.group.records import OffsetKey
+from strandline_broker.replica.skips import MAX_SKIPS
+from strandline_cluster.formats import FORMAT_7
+from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of, is_following
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
+    from uuid import UUID
+
+    from strandline_broker.coordinator.runtime import CoordinatorRuntime
+    from strandline_broker.group.losses import Check
+    from strandline_broker.group.shard import GroupShard
+    from strandline_cluster.view import ClusterView
+
+CHECK_INTERVAL_S: Final = 5.0
+_PAUSE_PER_OFFSET_S: Final = 0.001
+"""Lengthens the interval if more than 5,000 offsets move, so that checks take a small share of the event loop."""
+_PAUSE_PER_RESET_S: Final = 0.05
+"""The pause between urgent checks once an interval has had `_UNPAUSED_CHECKS`, as when a client keeps rewinding."""
+_UNPAUSED_CHECKS: Final = 20
+_MAX_COUNTS: Final = 2_000
+"""Offsets whose following records are counted in one pass. The others wait for a later request."""
+_RECORDS_PER_BATCH: Final = 25
+"""Keeps a batch below 1 MiB even if every group id has the greatest length."""
+_MAX_BATCHES: Final = 40
+_SLICE: Final = 250
+
+_Item = TypeVar("_Item")
+Losses: TypeAlias = "dict[str, dict[tuple[str, int], int | None]]"
+"""Lost records by group, then by topic and partition. None means unknown, and partitions without a loss are omitted."""
+
+
+class _Offset(NamedTuple):
+    """A committed offset in an existing topic."""
+
+    shard: GroupShard
+    key: OffsetKey
+    offset: int
+    topic_id: UUID
+
+
+class LossChecker:
+    """Keeps the ledgers of this broker's group shards current."""
+
+    def __init__(
+        self, runtime: CoordinatorRuntime[GroupShard], view: ClusterView, queries: OffsetQueries
+    ) -> None:
+        self._runtime = runtime
+        self._view = view
+        self._queries = queries
+        self._has_work = asyncio.Event()
+
+    def wake(self) -> None:
+        """Check urgent offsets without waiting for the interval."""
+        self._has_work.set()
+
+    async def check_continuously(self) -> None:
+        """Check the offsets that have moved, until the task is cancelled."""
+        loop = asyncio.get_running_loop()
+        next_round_at = loop.time() + CHECK_INTERVAL_S
+        urgent_checks = 0
+        while True:
+            is_round = True
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(next_round_at):
+                    await self._has_work.wait()
+                is_round = loop.time() >= next_round_at
+            self._has_work.clear()
+            due: list[tuple[GroupShard, OffsetKey]] = []
+            for shard in self._shards():
+                urgent = shard.losses.take_urgent()
+                due += [(shard, key) for key in (shard.losses.due() if is_round else urgent)]
+            await self._check(due, set())
+            urgent_checks = 0 if is_round else urgent_checks + 1
+            if urgent_checks > _UNPAUSED_CHECKS:
+                await asyncio.sleep(_PAUSE_PER_RESET_S)
+            if is_round:
+                next_round_at = loop.time() + max(CHECK_INTERVAL_S, len(due) * _PAUSE_PER_OFFSET_S)
+
+    async def report(self, group_ids: Collection[str] | None = None) -> Losses:
+        """Return the current losses of these groups, or of all. A group is omitted unless this broker coordinates it."""
+        unavailable: set[int] = set()
+        groups = [
+            (shard, group_id)
+            for shard in self._shards()
+            for group_id in (
+                shard.groups_with_offsets() if group_ids is None else filter(shard.has_group, group_ids)
+            )
+        ]
+        partitions = {(entry.key.topic, entry.key.partition) async for entry in _paced(self._offsets(groups))}
+        logs = await self.log_ranges(partitions, unavailable)
+        losses: Losses = {group_id: {} for _, group_id in groups}
+
+        def add(key: OffsetKey, count: int | None) -> None:
+            if count != 0:
+                losses[key.group_id][key.topic, key.partition] = count
+
+        due: list[_Offset] = []
+        async for entry in _paced(self._offsets(groups)):
+            ledger, key = entry.shard.losses, entry.key
+            log = logs.get((key.topic, key.partition))
+            if log is None or ledger.needs_check(key, entry.offset, entry.topic_id, log):
+                due.append(entry)
+            else:
+                add(key, ledger.count(key, entry.topic_id))
+        failed = await self._check([(entry.shard, entry.key) for entry in due], unavailable)
+        async for shard, key, _, topic_id in _paced(due):
+            add(key, None if key in failed else shard.losses.count(key, topic_id))
+        # A shard that was unloaded meanwhile is empty, which would look like no loss.
+        active = set(self._shards())
+        return {group_id: losses[group_id] for shard, group_id in groups if shard in active}
+
+    async def log_ranges(
+        self, partitions: Collection[tuple[str, int]], unavailable: set[int]
+    ) -> dict[tuple[str, int], range]:
+        """Return the offsets from the log start to the high watermark, for the partitions whose leaders respond."""
+        starts = await self._queries.run((Query(*name, EARLIEST) for name in partitions), unavailable)
+        ends = await self._queries.run((Query(*name, LATEST) for name in partitions), unavailable)
+        return {
+            name: range(start.offset, end.offset)
+            for name in partitions
+            if (start := starts.get(Query(*name, EARLIEST))) and (end := ends.get(Query(*name, LATEST)))
+        }
+
+    def close(self) -> None:
+        """Close the connections to other brokers."""
+        self._queries.close()
+
+    def _shards(self) -> list[GroupShard]:
+        return [slot.machine for slot in self._runtime.active_slots()]
+
+    def _offsets(self, groups: Iterable[tuple[GroupShard, str]]) -> Iterator[_Offset]:
+        for shard, group_id in groups:
+            for name, offsets in shard.committed_offsets(group_id).items():
+                if (topic_id := self._consumed_topic_id(group_id, name)) is not None:
+                    for index, offset in offsets.items():
+                        yield _Offset(shard, OffsetKey(group_id, name, index), offset, topic_id)
+
+    def _consumed_topic_id(self, group_id: str, name: str) -> UUID | None:
+        """Return a topic's id, or None if it does not exist or the group only holds the state of a mirror's copier."""
+        topic = self._view.topic_by_name(name)
+        if topic is None or (is_copier_group_of(group_id, name) and topic.config.get(MIRROR_SOURCE)):
+            return None
+        return topic.topic_id
+
+    async def _check(
+        self, due: Sequence[tuple[GroupShard, OffsetKey]], unavailable: set[int]
+    ) -> set[OffsetKey]:
+        """Check offsets, and return those whose leader did not respond."""
+        checks: list[tuple[GroupShard, Check]] = []
+        to_count: list[Check] = []
+        async for shard, key in _paced(due):
+            topic_id = self._consumed_topic_id(key.group_id, key.topic)
+            check = None if topic_id is None else shard.losses.open_check(key, topic_id)
+            if check is None:
+                shard.losses.dismiss(key)
+                continue
+            checks.append((shard, check))
+            if shard.losses.needs_count(key) and check.unread_from <= MAX_QUERIED_OFFSET:
+                to_count.append(check)
+        # The log start is read after the count, so that it reveals a deletion that the count has missed.
+        await self._count_unread(to_count[:_MAX_COUNTS], unavailable)
+        queries = {_query(check, EARLIEST) async for _, check in _paced(checks)}
+        starts = await self._queries.run(queries, unavailable)
+        failed: set[OffsetKey] = set()
+        passed_deleted: list[Check] = []
+        async for _, check in _paced(checks):
+            start = starts.get(_query(check, EARLIEST))
+            state = self._view.partition(check.key.topic, check.key.partition)
+            if start is None or state is None:
+                failed.add(check.key)
+                continue
+            check.log_start, check.leader_epoch = start.offset, state.leader_epoch
+            if check.passed and 0 <= check.passed.start < check.log_start <= MAX_QUERIED_OFFSET:
+                passed_deleted.append(check)
+        if self._view.format_version >= FORMAT_7:
+            failed |= await self._add_skips(passed_deleted, unavailable)
+        async for shard, check in _paced(checks):
+            topic = self._view.topic_by_name(check.key.topic)
+            if check.key not in failed and topic is not None and topic.topic_id == check.loss.topic_id:
+                has_members = shard.has_members(check.key.group_id)
+                # The offsets that a mirror copies trail those of the source, where the group really reads.
+                is_copy = is_following(topic.config) and not has_members
+                shard.losses.settle(check, has_members=has_members, is_exempt=is_copy)
+        self._store()
+        return failed
+
+    async def _count_unread(self, checks: Sequence[Check], unavailable: set[int]) -> None:
+        """Find the offsets that only markers and aborted records follow. Their deletion will be no loss."""
+        queries = [_query(check, COUNT_FROM - check.unread_from) for check in checks]
+        # A count may wait for the bucket, so its timeout does not show that the leader is unavailable.
+        counts = await self._queries.run(queries, set(unavailable))
+        for check, query in zip(checks, queries, strict=True):
+            if query in counts:
+                records, end = counts[query]
+                check.has_unread_records = records > 0
+                check.empty_until = 0 if records else end
+
+    async def _add_skips(self, checks: Sequence[Check], unavailable: set[int]) -> set[OffsetKey]:
+        """Sum the skips that each offset has passed, one per request. Return the offsets whose leader did not respond."""
+        failed = set()
+        searches = [(check, check.passed.start) for check in checks]
+        for _ in range(MAX_SKIPS):
+            if not searches:
+                break
+            skips = await self._queries.run(
+                (_query(check, SKIP_FROM - offset) for check, offset in searches), unavailable
+            )
+            unfinished = []
+            for check, offset in searches:
+                skip = skips.get(_query(check, SKIP_FROM - offset))
+                if skip is None:
+                    failed.add(check.key)
+                    continue
+                start, end = skip
+                if start in check.passed:
+                    check.skipped += max(
+                        0, min(end, check.passed.stop) - max(start, check.loss.settled_until)
+                    )
+                    if end < min(check.log_start, check.passed.stop):
+                        unfinished.append((check, end))
+            searches = unfinished
+        return failed
+
+    def _store(self) -> None:
+        """Append the changed counts. What fails or exceeds the limit is written after the next check."""
+        if self._view.format_version < FORMAT_7:
+            return
+        for slot in self._runtime.active_slots():
+            batch_count = -(-slot.machine.losses.unstored_count // _RECORDS_PER_BATCH)
+            for _ in range(min(batch_count, _MAX_BATCHES)):
+                self._runtime.run(slot, lambda shard, now_ms: shard.store_losses(_RECORDS_PER_BATCH, now_ms))
+
+
+def _query(check: Check, timestamp: int) -> Query:
+    return Query(check.key.topic, check.key.partition, timestamp)
+
+
+async def _paced(items: Iterable[_Item]) -> AsyncIterator[_Item]:
+    """Yield the items, and let other tasks run after each slice."""
+    for number, item in enumerate(items, 1):
+        yield item
+        if number % _SLICE == 0:
+            await asyncio.sleep(0)

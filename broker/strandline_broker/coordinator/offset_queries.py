@@ -1,0 +1,152 @@
+"""Queries the leaders of many partitions for offsets, whether a leader is this broker or another one.
+
+A query has the form of a row in ListOffsets. Two ranges of timestamps are Strandline's own, and work only between brokers:
+
+| timestamp | `timestamp` of the result | `offset` of the result |
+|---|---|---|
+| `COUNT_FROM - offset` | the number of records from that offset (`replica.record_count`) | where the count stopped |
+| `SKIP_FROM - offset` | the start of the first skip from that offset (`replica.skips`), or -1 | the end of the skip |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections import defaultdict
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from strandline_broker.coordinator.broker_link import BrokerLink
+from strandline_broker.errors import KafkaError
+from strandline_broker.net.peers import PeerError
+from strandline_broker.replica.record_count import batch_limit
+from strandline_broker.wire.apis import ApiKey
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+COUNT_FROM: Final = -1000
+SKIP_FROM: Final = -(1 << 62)
+MAX_QUERIED_OFFSET: Final = COUNT_FROM - SKIP_FROM - 1
+"""The highest offset that both ranges can express. Clients can commit higher ones."""
+TIMEOUT_S: Final = 2.0
+_QUERIES_PER_REQUEST: Final = 250
+_VERSION: Final = 7
+
+
+class Query(NamedTuple):
+    """A row of a ListOffsets request."""
+
+    topic: str
+    partition: int
+    timestamp: int
+
+
+class Result(NamedTuple):
+    """A row of a ListOffsets response without an error."""
+
+    timestamp: int
+    offset: int
+
+
+class OffsetQueries:
+    """Sends queries over one connection to each leader."""
+
+    def __init__(
+        self,
+        own_id: int,
+        view: ClusterView,
+        replicas: ReplicaManager,
+        connect: Callable[[int], Awaitable[PeerConnection]],
+    ) -> None:
+        self._own_id = own_id
+        self._view = view
+        self._replicas = replicas
+        self._connect = connect
+        self._links: dict[int, BrokerLink] = {}
+
+    async def run(self, queries: Iterable[Query], unavailable: set[int]) -> dict[Query, Result]:
+        """Return the results of queries of one kind. Failed queries are omitted.
+
+        Leaders in `unavailable` are not queried, and leaders that do not respond are added to it.
+        """
+        by_leader: dict[int, list[Query]] = defaultdict(list)
+        for query in sorted(set(queries)):
+            state = self._view.partition(query.topic, query.partition)
+            if state is not None and state.leader >= 0 and state.leader not in unavailable:
+                by_leader[state.leader].append(query)
+        results: dict[Query, Result] = {}
+
+        async def run_at(leader: int) -> None:
+            try:
+                for start in range(0, len(by_leader[leader]), _QUERIES_PER_REQUEST):
+                    batch = by_leader[leader][start : start + _QUERIES_PER_REQUEST]
+                    async with asyncio.timeout(TIMEOUT_S):
+                        is_local = leader == self._own_id
+                        results.update(
+                            await (self._run_here(batch) if is_local else self._send(leader, batch))
+                        )
+                    await asyncio.sleep(0)
+            except (PeerError, TimeoutError) as error:
+                unavailable.add(leader)
+                logger.debug("broker %d did not list its offsets: %r", leader, error)
+
+        await asyncio.gather(*map(run_at, by_leader))
+        return results
+
+    async def _send(self, leader: int, queries: Sequence[Query]) -> dict[Query, Result]:
+        link = self._links.setdefault(leader, BrokerLink(leader, self._connect))
+        response = await link.request(ApiKey.LIST_OFFSETS, _VERSION, request_body(queries))
+        rows = (row for topic in response.topics for row in topic.partitions)
+        return {
+            query: Result(row.timestamp, row.offset)
+            for query, row in zip(queries, rows, strict=False)
+            if not row.error_code
+        }
+
+    async def _run_here(self, queries: Sequence[Query]) -> dict[Query, Result]:
+        results = {}
+        for query in queries:
+            try:
+                partition = self._replicas.partition(query.topic, query.partition)
+                partition.check_leader()
+                results[query] = await _look_up(partition, query.timestamp, batch_limit(len(queries)))
+            except KafkaError as error:
+                logger.debug("cannot list the offsets of %s-%d: %r", query.topic, query.partition, error)
+        return results
+
+    def close(self) -> None:
+        """Close the connections."""
+        for link in self._links.values():
+            link.close()
+
+
+async def _look_up(partition: Partition, timestamp: int, max_batches: int) -> Result:
+    if timestamp <= SKIP_FROM:
+        return Result(*partition.skips.first_from(SKIP_FROM - timestamp))
+    if timestamp <= COUNT_FROM:
+        count = await partition.count_records(COUNT_FROM - timestamp, max_batches)
+        await asyncio.sleep(0)
+        return Result(*count)
+    return Result(-1, partition.earliest_offset if timestamp == EARLIEST else partition.high_watermark)
+
+
+def request_body(queries: Iterable[tuple[str, int, int]]) -> dict[str, Any]:
+    """Return a ListOffsets request that has the queries in their order."""
+    topics = []
+    for topic, rows in itertools.groupby(queries, key=lambda query: query[0]):
+        partitions = [
+            {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
+            for _, index, timestamp in rows
+        ]
+        topics.append({"name": topic, "partitions": partitions})
+    return {"replica_id": -1, "isolation_level": 0, "topics": topics}

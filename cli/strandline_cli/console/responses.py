@@ -1,0 +1,152 @@
+"""Turns the results of the console's queries into its JSON responses.
+
+The overview and the topic details have the same fields as the broker's `/v1/overview` and `/v1/topics/NAME`, so that the
+front end displays both with the same code.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from strandline_cli.client.admin.acls import Acl
+from strandline_cli.client.admin.groups import SHARE, Member, PartitionLag
+from strandline_cli.console.results import (
+    NO_LEADER,
+    AclList,
+    BrokerSummary,
+    ClusterSummary,
+    GroupDetails,
+    GroupList,
+    PartitionDetails,
+    Settings,
+    TopicDetails,
+    Unavailable,
+)
+
+Json = dict[str, Any]
+
+
+def overview_json(cluster: ClusterSummary) -> Json:
+    """Return the response of `/v1/overview`."""
+    return {
+        "cluster": cluster.server,
+        "timeMs": cluster.time_ms,
+        "brokers": [_broker(broker) for broker in cluster.brokers],
+        "topics": [
+            {"name": topic.name, "leaders": topic.leaders, "short": topic.under_replicated}
+            for topic in cluster.topics
+        ],
+        "offline": cluster.offline_count,
+        "restricted": cluster.is_restricted,
+    }
+
+
+def _broker(broker: BrokerSummary) -> Json:
+    return {
+        "id": broker.broker_id,
+        "state": "running" if broker.address else "unavailable",
+        "addresses": [broker.address] if broker.address else [],
+        "leads": broker.leader_count,
+        "replicas": broker.replica_count,
+    }
+
+
+def topic_json(topic: TopicDetails) -> Json:
+    """Return the response of `/v1/topics/NAME`."""
+    settings = {"config": None, "defaults": None} if topic.settings is None else _settings(topic.settings)
+    return {
+        "name": topic.name,
+        "partitions": [_partition(partition) for partition in topic.partitions],
+        **settings,
+    }
+
+
+def _partition(partition: PartitionDetails) -> Json:
+    info = partition.info
+    return {
+        "partition": info.partition,
+        "leader": NO_LEADER if info.leader is None else info.leader,
+        "replicas": info.replicas,
+        "inSync": info.isr,
+        "start": info.start,
+        "end": info.end,
+        "stable": partition.stable_offset,
+        "records": partition.record_count,
+    }
+
+
+def _settings(settings: Settings | Unavailable) -> Json:
+    if isinstance(settings, Unavailable):
+        return {"problem": settings.reason}
+    return {"config": settings.own, "defaults": settings.defaults}
+
+
+def groups_json(groups: GroupList) -> Json:
+    """Return the response of `/v1/groups`."""
+    rows = []
+    for listing in groups.listings:
+        row: Json = {"name": listing.name, "type": listing.type, "state": listing.state}
+        if (group := groups.described.get(listing.name)) is not None:
+            row |= {"members": len(group.members), "lags": None, "losses": None}
+        if (by_topic := groups.progress.get(listing.name)) is not None:
+            row["lags"] = {topic: progress.lag for topic, progress in by_topic.items()}
+            row["losses"] = {topic: progress.lost for topic, progress in by_topic.items()}
+        rows.append(row)
+    return {"groups": rows, "errors": groups.errors}
+
+
+def group_json(details: GroupDetails) -> Json:
+    """Return the response of `/v1/group`."""
+    group = details.group
+    return {
+        "name": group.name,
+        "type": group.type,
+        "state": group.state,
+        "coordinator": group.coordinator,
+        "assignor": group.assignor,
+        "settings": None if details.share_settings is None else _settings(details.share_settings),
+        "members": [_member(member) for member in group.members],
+        "partitions": [_progress(progress, is_shared=group.type == SHARE) for progress in details.partitions],
+    }
+
+
+def _member(member: Member) -> Json:
+    return {
+        "id": member.member_id,
+        "client": member.client_id,
+        "host": member.host,
+        "instance": member.instance_id,
+    }
+
+
+def _progress(progress: PartitionLag, *, is_shared: bool) -> Json:
+    member_ids = [member.member_id for member in progress.members]
+    return {
+        "topic": progress.topic,
+        "partition": progress.partition,
+        "committed": progress.committed,
+        "end": progress.end,
+        "lag": progress.lag,
+        "lost": progress.lost,
+        "member": member_ids[0] if member_ids and not is_shared else None,
+        "members": member_ids,
+    }
+
+
+def acls_json(listed: AclList | Unavailable) -> Json:
+    """Return the response of `/v1/acls`."""
+    if isinstance(listed, Unavailable):
+        return {"acls": [], "problem": listed.reason}
+    return {"acls": [_acl(acl) for acl in listed.acls]}
+
+
+def _acl(acl: Acl) -> Json:
+    return {
+        "principal": acl.principal,
+        "type": acl.resource_type,
+        "name": acl.resource_name,
+        "prefixed": acl.pattern_type == "Prefixed",
+        "operation": acl.operation,
+        "permission": acl.permission,
+        "host": acl.host,
+    }

@@ -1,0 +1,153 @@
+"""The results of the console's queries, and the values that follow from them. This module sends no request.
+
+`queries` fills these types, and `responses` turns them into JSON. None means that a value is unknown.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from strandline_cli.client.admin.acls import Acl
+    from strandline_cli.client.admin.all_groups import TopicProgress
+    from strandline_cli.client.admin.group_configs import Entry
+    from strandline_cli.client.admin.groups import Group, GroupListing, PartitionLag
+    from strandline_cli.client.admin.topics import PartitionInfo, Setting
+
+NO_LEADER: Final = -1
+_SHARE_PREFIXES: Final = ("share.", "errors.deadletterqueue.")
+
+
+@dataclass(frozen=True, slots=True)
+class Unavailable:
+    """Takes the place of a result that the broker did not provide."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerSummary:
+    """A broker and its share of the partitions. A broker that is down has no address."""
+
+    broker_id: int
+    address: str | None
+    leader_count: int
+    replica_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class TopicSummary:
+    """A topic with the leader of each partition, and the numbers of its under-replicated partitions."""
+
+    name: str
+    leaders: list[int]
+    under_replicated: list[int]
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSummary:
+    """The brokers, and the topics that the user may describe."""
+
+    server: str
+    time_ms: int
+    brokers: list[BrokerSummary]
+    topics: list[TopicSummary]
+    offline_count: int
+    is_restricted: bool
+    """Whether no topic is visible, and the user may not create every topic either."""
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionDetails:
+    """A partition with its last stable offset and its number of records."""
+
+    info: PartitionInfo
+    stable_offset: int | None
+    record_count: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The values that a topic or group sets, and those that it inherits."""
+
+    own: dict[str, str | None]
+    defaults: dict[str, str | None]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicDetails:
+    """A topic. Its settings are unknown without the permission DescribeConfigs."""
+
+    name: str
+    partitions: list[PartitionDetails]
+    settings: Settings | None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupList:
+    """The groups of every type. Only consumer and share groups are described, and have progress by topic."""
+
+    listings: list[GroupListing]
+    described: Mapping[str, Group]
+    progress: Mapping[str, Mapping[str, TopicProgress]]
+    errors: list[str]
+    """The reasons why groups may be missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupDetails:
+    """A group with its progress in each partition. A consumer group has no `share_settings`."""
+
+    group: Group
+    partitions: list[PartitionLag]
+    share_settings: Settings | Unavailable | None
+
+
+@dataclass(frozen=True, slots=True)
+class AclList:
+    """All ACLs of the cluster."""
+
+    acls: list[Acl]
+
+
+def summarize_cluster(metadata: Any, server: str, time_ms: int, *, is_restricted: bool) -> ClusterSummary:
+    """Count each broker's leaders and replicas in librdkafka's `ClusterMetadata`, and find the partitions that lack any."""
+    leader_counts: Counter[int] = Counter()
+    replica_counts: Counter[int] = Counter()
+    topics = []
+    for name, topic in sorted(metadata.topics.items()):
+        leaders, under_replicated = [], []
+        for number, partition in sorted(topic.partitions.items()):
+            leaders.append(partition.leader)
+            replica_counts.update(partition.replicas)
+            if len(partition.isrs) < len(partition.replicas):
+                under_replicated.append(number)
+        leader_counts.update(leaders)
+        topics.append(TopicSummary(name, leaders, under_replicated))
+    brokers = []
+    # Metadata omits a broker that is down, but partitions still list it as a replica.
+    for broker_id in sorted(metadata.brokers.keys() | replica_counts.keys()):
+        address = _address(metadata.brokers[broker_id]) if broker_id in metadata.brokers else None
+        brokers.append(BrokerSummary(broker_id, address, leader_counts[broker_id], replica_counts[broker_id]))
+    return ClusterSummary(server, time_ms, brokers, topics, leader_counts[NO_LEADER], is_restricted)
+
+
+def _address(broker: Any) -> str:
+    is_ipv6 = ":" in str(broker.host)
+    return f"[{broker.host}]:{broker.port}" if is_ipv6 else f"{broker.host}:{broker.port}"
+
+
+def split_settings(entries: Sequence[Setting | Entry]) -> Settings:
+    """Separate the values that are set from the defaults."""
+    return Settings(
+        own={entry.name: entry.value for entry in entries if not entry.is_default},
+        defaults={entry.name: entry.value for entry in entries if entry.is_default},
+    )
+
+
+def share_settings(entries: Sequence[Entry]) -> Settings:
+    """Return those configs of a group that apply to a share group."""
+    return split_settings([entry for entry in entries if entry.name.startswith(_SHARE_PREFIXES)])

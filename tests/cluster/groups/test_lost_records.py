@@ -1,0 +1,244 @@
+"""Records that were deleted before a group read them are counted, and nothing else is."""
+
+import asyncio
+
+import pytest
+from tests.harness import tiered_trio
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import ConsumerMember, ask, commit_body, configure, coordinator, rows
+from tests.harness.in_process import run, until
+from tests.harness.log.cleaner_support import clean
+from tests.harness.raw_client import fetch, row
+from tests.harness.replica.transactional import end, write
+from tests.harness.share_queue import queue
+from tests.harness.trio import TOPIC, trio
+
+from strandline_broker.coordinator.losses import CHECK_INTERVAL_S
+from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring.group_lag import GroupLag, GroupLags, largest
+from strandline_broker.server import registration
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.group_config import LOST_KEY
+
+INDEXES = range(3)
+
+
+class Shop:
+    """A group on three partitions with one replica each, so that its coordinator leads only one. Steps apply to all."""
+
+    def __init__(self, three):
+        self.three = three
+        self.member = None
+
+    @property
+    def partitions(self):
+        return [self.three.leader(index).replicas.find(TOPIC, index) for index in INDEXES]
+
+    async def connect(self):
+        return await self.three.made.connect(await coordinator(self.three))
+
+    async def append(self, write_to):
+        for partition in self.partitions:
+            write_to(partition)
+            partition.log.sync_soon()
+        await until(
+            lambda: all(partition.high_watermark == partition.log.end_offset for partition in self.partitions)
+        )
+
+    async def join(self):
+        self.member = ConsumerMember("member")
+        await self.member.beat(await self.connect())
+
+    async def leave(self):
+        self.member.epoch = -1
+        await self.member.send(await self.connect())
+        self.member = None
+
+    async def commit(self, offset):
+        client, offsets = await self.connect(), dict.fromkeys(INDEXES, offset)
+        if self.member is None:
+            response = await ask(client, ApiKey.OFFSET_COMMIT, commit_body(offsets))
+        else:
+            response = await self.member.commit(client, offsets)
+        assert {code for _, code in rows(response)} == {ErrorCode.NONE}
+        await asyncio.sleep(0.02)
+
+    async def delete(self, offset):
+        await asyncio.gather(*(partition.delete_records(offset) for partition in self.partitions))
+
+    async def fetch_deleted(self, offset):
+        for index in INDEXES:
+            async with self.three.client(self.three.leader(index)) as client:
+                response = await client.ask(ApiKey.FETCH, 12, fetch(TOPIC, {index: offset}))
+            assert row(response).error_code is ErrorCode.OFFSET_OUT_OF_RANGE
+
+    async def restart(self):
+        await asyncio.sleep(0.5)
+        for broker_id in range(3):
+            await self.three.crash(broker_id)
+        await asyncio.gather(*map(self.three.start, range(3)))
+        await until(lambda: all(map(self.three.leader, INDEXES)))
+        await asyncio.sleep(1)
+
+    async def lost(self):
+        """Return the count, which must be the same in each partition."""
+        resource = {"resource_type": 32, "resource_name": "g", "configuration_keys": [LOST_KEY]}
+        response = await (await self.connect()).ask(ApiKey.DESCRIBE_CONFIGS, 4, {"resources": [resource]})
+        values = {config.name: config.value for config in response.results[0].configs}
+        assert LOST_KEY in values
+        (count,) = {values.get(f"{LOST_KEY}.{TOPIC}-{index}", "0") for index in INDEXES}
+        return int(count)
+
+
+@pytest.fixture
+def play(tmp_path):
+    """Run a scenario on partitions with 50 records each."""
+
+    async def with_shop(scenario, config=None, bucket=None):
+        async with trio(tmp_path, bucket=bucket) as three:
+            await configure(three.made, 3)
+            await three.made.create_topic(TOPIC, 3, config)
+            await until(lambda: all(map(three.leader, INDEXES)))
+            shop = Shop(three)
+            await shop.append(lambda partition: [write(partition, [b"x" * 200] * 10) for _ in range(5)])
+            await scenario(shop)
+
+    return lambda *arguments: run(with_shop(*arguments))
+
+
+@pytest.mark.parametrize("is_tiered", [False, True])
+def test_a_running_consumer_loses_what_it_skips_even_if_no_scrape_sees_the_gap(play, is_tiered):
+    async def scenario(shop):
+        await shop.join()
+        await shop.commit(2)
+        if is_tiered:
+            await until(lambda: all(partition.log.start_offset > 2 for partition in shop.partitions))
+            assert await shop.lost() == 0
+        await shop.delete(20)
+        await shop.fetch_deleted(5)
+        await shop.delete(40)
+        await shop.fetch_deleted(30)
+        await shop.commit(45)
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        await shop.restart()
+        assert await shop.lost() == 15 + 10
+        lags = await GroupLags(await coordinator(shop.three)).compute()
+        assert lags.shown == [GroupLag("g", TOPIC, 3 * 5, "consumer", 3 * 25)]
+
+    play(scenario, *((tiered_trio.CONFIG, MemoryStore()) if is_tiered else ()))
+
+
+def test_late_commits_and_deletions_of_committed_records_are_no_loss(play):
+    async def scenario(shop):
+        await shop.join()
+        await shop.commit(2)
+        await shop.delete(20)
+        assert await shop.lost() == 18
+        await shop.commit(15)
+        assert await shop.lost() == 5
+        await shop.commit(20)
+        assert await shop.lost() == 0
+        # Kafka Streams purges a repartition topic like this. The fetch is another consumer's.
+        await shop.commit(40)
+        await shop.delete(40)
+        await shop.fetch_deleted(0)
+        assert await shop.lost() == 0
+
+    play(scenario)
+
+
+def test_resets_neither_cause_nor_hide_a_loss(play):
+    async def scenario(shop):
+        await shop.delete(5)
+        await shop.commit(0)
+        assert await shop.lost() == 0
+        await shop.join()
+        await shop.fetch_deleted(0)
+        await shop.commit(6)
+        await shop.leave()
+        await shop.commit(20)
+        await shop.delete(20)
+        await shop.commit(0)
+        await shop.restart()
+        assert await shop.lost() == 0
+        await shop.delete(30)
+        await shop.commit(50)
+        assert await shop.lost() == 10
+
+        await (await shop.connect()).ask(ApiKey.DELETE_GROUPS, 2, {"groups_names": ["g"]})
+        await shop.commit(50)
+        assert await shop.lost() == 0
+
+    play(scenario)
+
+
+def test_compaction_and_a_trailing_marker_are_no_loss(play):
+    async def scenario(shop):
+        await shop.commit(0)
+        for partition in shop.partitions:
+            clean(partition.log)
+        assert await shop.lost() == 0
+        await shop.append(lambda partition: write(partition, [b"last"], (1, 0, 0)))
+        await shop.append(lambda partition: end(partition, 1, 0, commit=True))
+        await shop.commit(51)
+        await asyncio.sleep(2 * CHECK_INTERVAL_S + 1)
+        await shop.delete(52)
+        await shop.restart()
+        assert await shop.lost() == 0
+
+    play(scenario, {"cleanup.policy": "compact,delete", "internal.segment.bytes": "3000"})
+
+
+def test_the_count_is_unknown_without_the_leader_and_survives_its_restart(play):
+    async def scenario(shop):
+        await shop.join()
+        await shop.commit(2)
+        await shop.delete(20)
+        await shop.fetch_deleted(2)
+        assert await shop.lost() == 18
+        broker = await coordinator(shop.three)
+        index = next(index for index in INDEXES if shop.three.leader(index) is not broker)
+        leader_id = shop.three.leader(index).config.broker_id
+        await shop.three.crash(leader_id)
+        assert (await broker.groups.losses.report())["g"][TOPIC, index] is None
+        assert (await GroupLags(broker).compute()).lost_records() == {}
+        await shop.three.start(leader_id)
+        await until(lambda: shop.three.leader(index))
+        await shop.commit(30)
+        assert await shop.lost() == 18
+
+    play(scenario)
+
+
+def test_no_count_is_stored_before_format_7(play, monkeypatch):
+    monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_6)
+
+    async def scenario(shop):
+        await shop.commit(2)
+        await shop.delete(20)
+        assert await shop.lost() == 18
+        await shop.commit(30)
+        assert await shop.lost() == 18
+        assert (await coordinator(shop.three)).groups.shard("g").losses.unstored_count == 3
+
+    play(scenario)
+
+
+def test_a_share_group_loses_the_records_that_no_member_holds(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as jobs:
+            await jobs.produce(5)
+            await (await jobs.worker("a")).fetch(max_wait=1000)
+            await jobs.produce(10, 10)
+            await jobs.broker.replicas.find(TOPIC, 0).delete_records(15)
+            assert len(await (await jobs.worker("b")).drain()) == 10
+            assert (await GroupLags(jobs.broker).compute()).lost_records() == {("g", TOPIC): 10}
+
+    run(scenario())
+
+
+def test_large_lags_do_not_displace_a_loss():
+    lagging = [GroupLag(f"g{lag}", TOPIC, lag) for lag in (3, 2, 1)]
+    lossy = GroupLag("lossy", TOPIC, 0, lost=1)
+    assert largest([lossy, *lagging], 2) == [lagging[0], lossy]
