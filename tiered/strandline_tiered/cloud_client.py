@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from strandline_tiered.bucket_url import BucketUrl, Provider, check_endpoint
 from strandline_tiered.object_store import (
@@ -42,6 +42,9 @@ CloudClient: TypeAlias = "AzureStore | GCSStore"
 KEY_FILES = {Provider.AZURE: "AZURE_STORAGE_ACCOUNT_KEY", Provider.GCS: "GOOGLE_SERVICE_ACCOUNT_KEY"}
 INVALID_RANGE = "InvalidRange"
 """The reason of `Rejected` for a range that starts at or after the end of the object."""
+PART_RETRIES = 3
+PART_TIMEOUT = timedelta(minutes=5)
+"""Ends a hanging part, so that an upload whose caller has left can still be aborted."""
 
 # Azure deletes objects through a batch request. The status of a deletion in it appears as "(code: 403)".
 _STATUS = re.compile(r"(?:status|status code|\(code): (\d{3})\b")
@@ -84,6 +87,14 @@ class CloudConfig:
         return max(self.part_bytes, -(-size // MAX_PARTS))
 
 
+class CloudClients(NamedTuple):
+    """Two clients with the same credentials. obstore can configure retries only per client."""
+
+    plain: CloudClient
+    multipart: CloudClient
+    """Retries each request, because `RetryingStore` could only repeat the whole upload."""
+
+
 def client_arguments(config: CloudConfig) -> dict[str, Any]:
     """Return the keyword arguments of obstore's store class. Reads the key and the CAs. Raises Rejected."""
     is_azure = config.url.provider is Provider.AZURE
@@ -114,8 +125,16 @@ def _read(path: str, reason: str) -> str:
     return text
 
 
-def _create(config: CloudConfig) -> CloudClient:
+def _create(config: CloudConfig) -> CloudClients:
     arguments = client_arguments(config)
+    multipart_arguments = arguments | {
+        "client_options": arguments["client_options"] | {"timeout": PART_TIMEOUT},
+        "retry_config": {"max_retries": PART_RETRIES},
+    }
+    return CloudClients(_create_client(config, arguments), _create_client(config, multipart_arguments))
+
+
+def _create_client(config: CloudConfig, arguments: dict[str, Any]) -> CloudClient:
     from obstore.exceptions import BaseError
     from obstore.store import AzureStore, GCSStore
 
@@ -135,13 +154,13 @@ class CloudClientHolder:
     def __init__(self, config: CloudConfig) -> None:
         self._config = config
         self._files = [path for path in (config.key_file, config.ca_file) if path is not None]
-        self._client: CloudClient | None = None
+        self._client: CloudClients | None = None
         self._files_signature: Signature = ()
         self._next_check_at = 0.0
         self._lock = asyncio.Lock()
 
-    async def current(self) -> CloudClient:
-        """Return the client. Raises Rejected."""
+    async def current(self) -> CloudClients:
+        """Return the clients. Raises Rejected."""
         async with self._lock:
             now = asyncio.get_running_loop().time()
             if self._client is None or now >= self._next_check_at:

@@ -1,4 +1,4 @@
-"""An object store on Azure Blob Storage or Google Cloud Storage, using obstore. Retries are left to `RetryingStore`.
+"""An object store on Azure Blob Storage or Google Cloud Storage, using obstore. It retries only the parts of uploads.
 
 obstore differs from the contract of `ObjectStore` in these ways, which this module hides:
 
@@ -6,6 +6,7 @@ obstore differs from the contract of `ObjectStore` in these ways, which this mod
 - Deleting a missing object, and reading a range after the end, are errors.
 - A conditional put holds the whole object in memory.
 - It does not wait for a copy, which Azure may finish after its response.
+- It aborts a multipart upload if the source fails, but not if the call is cancelled.
 - It sends no checksum, so `put` returns False, and brokers read each object back.
 
 Source: Azure Storage REST API reference, Copy Blob, List Blobs, Put Block List.
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
@@ -51,7 +53,11 @@ from strandline_tiered.workers import run_workers
 if TYPE_CHECKING:
     from obstore import GetOptions
 
+logger = logging.getLogger(__name__)
+
 CONCURRENT_PARTS = 2
+MAX_ABANDONED_UPLOADS = 4
+"""Cancelled uploads that may wait for a slow part before their abort. Each holds up to three parts in memory."""
 CONCURRENT_DELETES = 8
 CLEANUP_TIMEOUT_S = 5.0
 COPY_POLL_INTERVAL_S = 0.5
@@ -72,6 +78,7 @@ class CloudStore:
         self._client = CloudClientHolder(config)
         self._needs_order_check = config.url.provider is Provider.AZURE
         self._order_lock = asyncio.Lock()
+        self._abandoned: set[asyncio.Task[None]] = set()
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`. For an object of several parts, `if_absent` is not atomic."""
@@ -114,30 +121,47 @@ class CloudStore:
             )
 
     async def _put_in_parts(self, key: str, source: Source) -> None:
-        failures: list[SourceFailed] = []
+        client = (await self._client.current()).multipart
+        reader = _PartReader(source)
 
-        async def read() -> AsyncIterator[bytes]:
-            for start in range(0, source.size, PIECE_BYTES):
-                length = min(PIECE_BYTES, source.size - start)
-                try:
-                    yield bytes(await asyncio.to_thread(read_exactly, source, start, length))
-                except SourceFailed as error:
-                    failures.append(error)
-                    raise
-
-        try:
-            async with self._request("put", key) as client:
+        async def send() -> None:
+            with foreign_errors("put", key):
                 await client.put_async(
                     self._prefix + key,
-                    read(),
+                    reader.read(),
                     use_multipart=True,
                     chunk_size=self._config.part_bytes_for(source.size),
                     max_concurrency=CONCURRENT_PARTS,
                 )
-        except Unavailable:
-            if failures:  # obstore may wrap the source's exception in its own
-                raise failures[0] from None
+
+        upload = asyncio.create_task(send())
+        try:
+            await asyncio.wait([upload])
+        except asyncio.CancelledError:
+            reader.stop()
+            await self._abandon(upload)
             raise
+        if upload.exception() is not None and reader.failure is not None:
+            raise reader.failure  # obstore may wrap the source's exception in its own
+        upload.result()
+
+    async def _abandon(self, upload: asyncio.Task[None]) -> None:
+        """Let an upload run until it notices that its reader has stopped. One that has read everything completes."""
+        upload.add_done_callback(self._forget_upload)
+        # Azure has no abort, and discards uncommitted blocks by itself.
+        if self._config.url.provider is Provider.AZURE or len(self._abandoned) >= MAX_ABANDONED_UPLOADS:
+            upload.cancel()
+        self._abandoned.add(upload)
+        await asyncio.wait([upload], timeout=CLEANUP_TIMEOUT_S)
+
+    def _forget_upload(self, upload: asyncio.Task[None]) -> None:
+        self._abandoned.discard(upload)
+        if not upload.cancelled():
+            logger.debug("a cancelled upload has ended: %r", upload.exception())
+        elif self._config.url.provider is Provider.GCS:
+            logger.warning(
+                "parts of an unfinished upload stay in the bucket until a lifecycle rule deletes them"
+            )
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""
@@ -186,7 +210,7 @@ class CloudStore:
         """See `ObjectStore.list`. Lists the enclosing directory from shortly before the first wanted key."""
         directory = _plain_start(self._prefix + prefix).rpartition("/")[0]
         offset = _plain_start(self._prefix + max(after, prefix[:-1])).rstrip("/")
-        client = await self._client.current()
+        client = (await self._client.current()).plain
         previous = ""
         with foreign_errors("list", prefix):
             is_inside = offset.startswith(f"{directory}/") if directory else bool(offset)
@@ -243,13 +267,48 @@ class CloudStore:
     async def close(self) -> None:
         """See `ObjectStore.close`."""
         self._client.close()
+        for upload in self._abandoned:
+            upload.cancel()
+        await asyncio.gather(*self._abandoned, return_exceptions=True)
 
     @contextlib.asynccontextmanager
     async def _request(self, operation: str, key: str) -> AsyncIterator[CloudClient]:
         """Provide the client for one operation and translate its errors."""
-        client = await self._client.current()
+        client = (await self._client.current()).plain
         with foreign_errors(operation, key):
             yield client
+
+
+class _PartReader:
+    """Feeds a source to obstore. `failure` preserves a read error."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._is_stopped = False
+        self.failure: SourceFailed | None = None
+
+    def stop(self) -> None:
+        """Make `read` fail, so that obstore aborts the upload. The caller may then close the source."""
+        self._is_stopped = True
+
+    async def read(self) -> AsyncIterator[bytes]:
+        """Yield the source's bytes. Raises SourceFailed."""
+        size = self._source.size
+        try:
+            for start in range(0, size, PIECE_BYTES):
+                self._check_running()
+                piece = await asyncio.to_thread(
+                    read_exactly, self._source, start, min(PIECE_BYTES, size - start)
+                )
+                self._check_running()
+                yield bytes(piece)
+        except SourceFailed as error:
+            self.failure = error
+            raise
+
+    def _check_running(self) -> None:
+        if self._is_stopped:
+            raise SourceFailed("the upload was cancelled")
 
 
 def _plain_start(key: str) -> str:

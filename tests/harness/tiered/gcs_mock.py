@@ -44,6 +44,8 @@ class GcsMock:
         self.key_ids = {"first"}
         self.ignores_start = False
         self.listed_keys = 0
+        self.intercept = lambda method, path: None
+        """Runs before each request, and may block or return another response."""
 
     def respond(self, method, path, headers, body):
         token = headers.get("Authorization", "").removeprefix("Bearer ").partition(".")[0]
@@ -57,6 +59,7 @@ class GcsMock:
         if not key:
             return self._list(query)
         if "uploads" in query:
+            self.parts[key] = {}
             return 200, b"<R><UploadId>1</UploadId></R>", {}
         if "uploadId" in query:
             return self._upload(method, key, query, body)
@@ -81,7 +84,9 @@ class GcsMock:
 
     def _upload(self, method, key, query, body):
         if method == "PUT":
-            self.parts.setdefault(key, {})[int(query["partNumber"])] = body
+            if key not in self.parts:
+                return error(404, "NoSuchUpload")
+            self.parts[key][int(query["partNumber"])] = body
             return 200, b"", {}
         parts = self.parts.pop(key, {})
         if method == "POST":
@@ -153,6 +158,8 @@ def gcs_mock():
     mock, lock = GcsMock(), threading.Lock()
 
     def respond(*request):
+        if response := mock.intercept(*request[:2]):
+            return response
         with lock:
             status, body, headers = mock.respond(*request)
         return status, body, {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT", **headers}

@@ -12,6 +12,7 @@ from tests.harness.commands import invoke
 from tests.harness.tiered.cloud_contract import CloudContract
 from tests.harness.tiered.gcs_mock import PAGE_KEYS, error, gcs_mock, serve, write_key
 from tests.harness.tiered.store_contract import MIB, keys, run
+from tests.harness.waiting import wait_for
 
 from strandline_tiered import cloud_client, cloud_store
 from strandline_tiered.bucket_url import BucketUrl
@@ -53,6 +54,52 @@ def test_a_listing_skips_ahead_and_filters_if_the_server_does_not(mock, tmp_path
         mock.ignores_start = True
         assert await keys(store, "", "a/~") == ["b"]
 
+    run(scenario())
+
+
+def test_a_failed_part_is_retried_alone(mock, tmp_path):
+    numbers, content = [], bytes(11 * MIB)
+
+    def fail_once(method, path):
+        if method == "PUT":
+            numbers.append(number := int(path.partition("partNumber=")[2][0]))
+            if number == 2 and numbers.count(2) == 1:
+                return error(503, "SlowDown")
+        return None
+
+    mock.intercept = fail_once
+    run(open_store(mock.url, tmp_path).put("a", [content]))
+    assert sorted(numbers) == [1, 2, 2, 3]
+    assert mock.objects == {"p/a": content}
+
+
+@pytest.mark.parametrize("parts_hang", [False, True])
+def test_a_cancelled_upload_leaves_no_parts(mock, tmp_path, monkeypatch, parts_hang):
+    monkeypatch.setattr(cloud_store, "CLEANUP_TIMEOUT_S", 0.01 if parts_hang else 60)
+    arrived, release = threading.Event(), threading.Event()
+
+    def hold_later_parts(method, path):
+        if "partNumber=3" in path:
+            arrived.set()
+        if method == "PUT" and "partNumber=1" not in path:
+            release.wait(60)
+
+    async def scenario():
+        store = open_store(mock.url, tmp_path)
+        upload = asyncio.create_task(store.put("a", [bytes(30 * MIB)]))
+        assert await asyncio.to_thread(arrived.wait, 60)
+        assert list(mock.parts["p/a"]) == [1]
+        upload.cancel()
+        await (asyncio.wait([upload]) if parts_hang else asyncio.sleep(0))
+        release.set()
+        with pytest.raises(asyncio.CancelledError):
+            await upload
+        if parts_hang:
+            await asyncio.to_thread(wait_for, lambda: not mock.parts)
+        assert (mock.parts, mock.objects) == ({}, {})
+        await store.close()
+
+    mock.intercept = hold_later_parts
     run(scenario())
 
 
