@@ -195,7 +195,7 @@ def stalled_topic(directory):
 
 
 def overtaken_consumer(directory):
-    with Site(directory, "--config", "log_retention_check_interval_ms=1000") as site, site.prometheus():
+    with Site(directory) as site, site.prometheus():
         site.start_working()
         settings = {"bootstrap.servers": site.bootstrap, "auto.offset.reset": "earliest", "log_level": 0}
         slow, fast = (Consumer({**settings, "group.id": group}) for group in ("billing", "shipping"))
@@ -208,6 +208,7 @@ def overtaken_consumer(directory):
             slow.pause(slow.assignment())
             assert site.produce("orders", count=16)
             read(fast, 48)
+            site.run("tier", "flush")  # Retention deletes only uploaded records.
             site.run("topics", "alter", "orders", "-c", "retention.ms=30")
             wait_for(
                 lambda: all(

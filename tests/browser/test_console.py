@@ -346,3 +346,26 @@ def test_a_lag_with_an_unknown_part_is_unknown(console: Page) -> None:
     console.get_by_role("link", name="partly").click()
     expect(rows(console, "Partitions").first).to_contain_text("777")
     expect(console.locator("dl.tiles")).not_to_contain_text("777")
+
+
+def test_a_loss_and_a_slowly_growing_lag_are_not_called_healthy(console: Page) -> None:
+    growing = iter(range(78, 10_000))
+
+    def respond(route) -> None:
+        group = {"type": "classic", "state": "stable", "members": 1}
+        groups = [
+            {**group, "name": "slow", "lags": {"orders": next(growing)}, "losses": {"orders": None}},
+            {**group, "name": "late", "lags": {"orders": 0}, "losses": {"orders": 48}},
+        ]
+        route.fulfill(json={"groups": groups, "errors": []})
+
+    console.route("**/v1/groups", respond)
+    visit(console, "groups")
+    expect(rows(console, "Groups")).to_contain_text(["/min", "48records lost"])
+
+
+def test_a_user_without_permissions_is_not_told_to_create_a_topic(console: Page) -> None:
+    overview = {"cluster": "c", "timeMs": 0, "brokers": [], "topics": [], "offline": 0, "status": "none"}
+    console.route("**/v1/overview", lambda route: route.fulfill(json={**overview, "restricted": True}))
+    visit(console, "topics")
+    expect(console.get_by_text("No topics that your user may describe")).to_be_visible()

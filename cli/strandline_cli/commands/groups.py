@@ -25,6 +25,7 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.denials import needs, user_of
 from strandline_cli.commands.group_reset import reset
+from strandline_cli.commands.lag_table import print_with_losses
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
@@ -107,7 +108,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
         for row in found
     ]
-    _print_with_losses(columns, rows, [row["lost"] for row in found])
+    print_with_losses(columns, rows, [row["lost"] for row in found])
     if unknown := [row["group"] for row in found if row["group"] in progress and row["lag"] is None]:
         warn(
             f"the lag of {plural(len(unknown), 'group')} is unknown in some partitions; for the others, see: "
@@ -150,25 +151,12 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
             click.echo(printable(f"{key}={value}"))
 
 
-def _print_with_losses(
-    columns: Sequence[str], rows: Sequence[Sequence[Any]], losses: Sequence[int | None]
-) -> None:
-    """Print a table. If a row has lost records, add them as the last column, so that no other column moves."""
-    if not any(losses):
-        print_table(columns, rows)
-        return
-    print_table((*columns, "LOST"), [(*row, lost) for row, lost in zip(rows, losses, strict=True)])
-    warn(
-        "LOST counts records that were deleted before the group read them; check the retention of its topics"
-    )
-
-
 def _print_consumer_group(group: dict[str, Any]) -> None:
     click.echo(f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
     keys = ("topic", "partition", "committed", "end", "lag", "client")
     if rows := [(*(part[key] for key in keys), _host(part["host"])) for part in group["partitions"]]:
         columns = ("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST")
-        _print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
+        print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
 
 
 def _print_share_group(group: dict[str, Any]) -> None:
@@ -181,7 +169,7 @@ def _print_share_group(group: dict[str, Any]) -> None:
     ]
     if rows:
         columns = ("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS")
-        _print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
+        print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
         counts = [part["dropped"] for part in group["partitions"]]
         click.echo(
             f"records dropped since the leaders started: {'unknown' if None in counts else sum(counts)}"

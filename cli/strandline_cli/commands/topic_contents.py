@@ -14,6 +14,7 @@ from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import known_offsets
+from strandline_cli.commands.lag_table import print_with_losses
 from strandline_cli.output import plural, print_table, printable, warn
 from strandline_cli.text import duration
 from strandline_cluster.validation.quantity import size
@@ -96,7 +97,7 @@ def _consumers(groups: AllGroups, names: Sequence[str]) -> dict[str, list[Json]]
     for error in errors:
         warn(f"some consumers may be missing: {error}")
     known = groups.describe([listed[name] for name in sorted(listed)[:_MAX_GROUPS]], skip_failed=True)
-    lags = groups.topic_lags(known, names)
+    lags = groups.topic_progress(known, names)
     found: dict[str, list[Json]] = {name: [] for name in names}
     for group in sorted(known.keys() - lags.keys()):
         warn(f"some consumers may be missing: the offsets of group {group} cannot be read")
@@ -111,7 +112,8 @@ def _consumers(groups: AllGroups, names: Sequence[str]) -> dict[str, list[Json]]
                         "group": group,
                         "state": known[group].state,
                         "members": members,
-                        "lag": lags[group][name],
+                        "lag": lags[group][name].lag,
+                        "lost": lags[group][name].lost,
                         "type": known[group].type,
                     }
                 )
@@ -171,9 +173,10 @@ def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequenc
         click.echo()
         has_share_group = any(consumer["type"] == SHARE for consumer in topic["consumers"])
         keys = ("group", "state", "members", "lag", *(["type"] if has_share_group else []))
-        print_table(
+        print_with_losses(
             [key.upper() for key in keys],
             [[consumer[key] for key in keys] for consumer in topic["consumers"]],
+            [consumer["lost"] for consumer in topic["consumers"]],
         )
     elif "consumers" in topic:
         click.echo("\nno consumer groups")

@@ -78,6 +78,14 @@ _GROUPS = fixed_schedule(
     topics=(TopicPlan(COMPACTED, 1, compacted_config()), QUIET_TOPIC),
     settings=GROUP_SETTINGS | {INTERVAL: "2000"},
 )
+_LOSSES = fixed_schedule(
+    step(1.0, "start-members"),
+    step(6.0, "delete-oldest", topic=TIERED, share=0.9),
+    step(7.0, "watch-losses", times=4),
+    step(10.0, "stop", node=1, down=2.0),
+    step(17.0, "delete-oldest", topic=TIERED, share=1.0),
+    settings=GROUP_SETTINGS,
+)
 _DAMAGE = fixed_schedule(
     step(1.0, "long-outage", how="disks-full"),
     step(2.0, "corrupt-upload", request="put segment"),
@@ -117,7 +125,8 @@ EXAMPLES = {
         (Compaction, Tiering, Deletion, Moves, Policies, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
-    "groups": Example((Groups, Losses, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "losses": Example((Losses,), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "load": Example((Balancing, Contention), _LOAD),

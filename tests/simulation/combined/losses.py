@@ -24,8 +24,7 @@ _ATTEMPTS = 30
 class Losses(Feature):
     """Watches the group of `Groups`, whose offsets grow slowly, so that deletions overtake them."""
 
-    # Partitions with lost records are counted too, but only schedules that delete enough have one.
-    counts = ("loss counts checked",)
+    counts = ("loss counts checked", "partitions with lost records")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)

@@ -123,21 +123,14 @@ class AllGroups:
         else:
             groups.delete_offsets(self._protocol, group.name, partitions)
 
-    def topic_lags(
+    def topic_progress(
         self, described: Mapping[str, Group], topics: Collection[str] | None = None
-    ) -> dict[str, dict[str, int | None]]:
-        """Return each group's lag in `topics`, or in all its topics.
+    ) -> dict[str, dict[str, TopicProgress]]:
+        """Return each group's lag and lost records in `topics`, or in all its topics.
 
         A lag is None if that of any partition is unknown. A group is omitted if its offsets cannot be read.
         """
-        return {
-            name: groups.sum_by_topic((row.topic, row.lag) for row in rows)
-            for name, rows in self._group_lags(described, topics).items()
-        }
-
-    def topic_progress(self, described: Mapping[str, Group]) -> dict[str, dict[str, TopicProgress]]:
-        """Like `topic_lags`, with the lost records beside each lag."""
-        by_group = with_losses(self._admin, self._protocol, described, self._group_lags(described, None))
+        by_group = with_losses(self._admin, self._protocol, described, self._group_lags(described, topics))
         return {name: _progress_by_topic(rows) for name, rows in by_group.items()}
 
     def partition_lags(self, group: Group) -> list[PartitionLag]:

@@ -215,14 +215,6 @@ def group_lags(
     }
 
 
-def sum_by_topic(partition_lags: Iterable[tuple[str, int | None]]) -> dict[str, int | None]:
-    """Sum pairs of topic and lag. A sum is None if any of its lags is None, because a partial sum would hide a backlog."""
-    totals: dict[str, int | None] = {}
-    for topic, lag in partition_lags:
-        totals[topic] = total_lag((totals.get(topic, 0), lag))
-    return totals
-
-
 def total_lag(parts: Collection[int | None]) -> int | None:
     """Return the sum of lags, or None if any of them is unknown."""
     return None if None in parts else sum(filter(None, parts))

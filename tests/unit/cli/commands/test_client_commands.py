@@ -16,9 +16,8 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 from tests.harness.commands import invoke
 
-from strandline_cli.client.admin import groups, protocol_admin, topics
+from strandline_cli.client.admin import all_groups, groups, protocol_admin, topics
 from strandline_cli.client.admin.acls import Acl
-from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.connection import Target, explain
 from strandline_cli.client.positions import Kind, Position, parse
 from strandline_cli.commands import acls
@@ -288,7 +287,7 @@ def test_a_sum_of_lags_is_unknown_if_a_partition_is_offline(monkeypatch: pytest.
         groups, "lags", lambda *_: {(("partly", 1), 1): 4, (("online", 0), 1): 0, (("online", 1), 1): 2}
     )
     group = groups.Group("g", "classic", "empty", 0, "", [])
-    assert AllGroups(None, None, None).topic_lags({"g": group}) == {
+    assert topic_lags(monkeypatch, None, {"g": group}) == {
         "g": {"offline": None, "partly": None, "online": 2}
     }
     assert (groups.total_lag([0, None]), groups.total_lag([0, 2])) == (None, 2)
@@ -318,7 +317,7 @@ def test_the_offsets_of_a_copier_have_no_lag(monkeypatch, name, topic, has_membe
     group = groups.Group(
         name, "classic", "empty", 0, "", [groups.Member("m", "c", "h", None, [])] * has_member
     )
-    assert AllGroups(None, admin, None).topic_lags({name: group}) == {name: {topic: lag} if lag else {}}
+    assert topic_lags(monkeypatch, admin, {name: group}) == {name: {topic: lag} if lag else {}}
     assert groups.partition_lags(None, admin, group) == [groups.PartitionLag(topic, 0, 1, 5, lag, [])]
 
 
@@ -369,7 +368,7 @@ def test_a_group_with_an_empty_name_does_not_hide_the_others(monkeypatch: pytest
     listed = {name: groups.GroupListing(name, "classic", "empty") for name in ("", "g")}
     monkeypatch.setattr(groups, "list_groups", lambda _: (listed, []))
     monkeypatch.setattr(groups, "list_other_groups", lambda _: ({}, []))
-    found, (error,) = AllGroups(None, None, SimpleNamespace(use=nullcontext)).list_all()
+    found, (error,) = all_groups.AllGroups(None, None, SimpleNamespace(use=nullcontext)).list_all()
     assert list(found) == ["g"]
     assert "empty name" in error
 
@@ -423,3 +422,9 @@ def test_an_empty_properties_file_does_not_select_the_local_cluster_silently(tmp
     (tmp_path / "prod").touch()
     result = invoke("topics", "--properties", "prod", folder=tmp_path)
     assert "prod has no bootstrap.servers, so the local cluster" in result.stderr
+
+
+def topic_lags(monkeypatch, admin, described):
+    monkeypatch.setattr(all_groups, "with_losses", lambda *arguments: arguments[-1])
+    progress = all_groups.AllGroups(None, admin, None).topic_progress(described)
+    return {name: {topic: lag for topic, (lag, _) in topics.items()} for name, topics in progress.items()}
