@@ -361,7 +361,7 @@ def test_a_loss_and_a_slowly_growing_lag_are_not_called_healthy(console: Page) -
 
     console.route("**/v1/groups", respond)
     visit(console, "groups")
-    expect(rows(console, "Groups")).to_contain_text(["/min", "48records lost"])
+    expect(rows(console, "Groups")).to_contain_text(["/min", "48after a loss"])
 
 
 def test_a_user_without_permissions_is_not_told_to_create_a_topic(console: Page) -> None:

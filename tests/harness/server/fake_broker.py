@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.metrics import NetMetrics
@@ -70,7 +71,9 @@ def fake_broker(*partitions: Any) -> Any:
         replicas=Replicas(partitions),
         server=SimpleNamespace(metrics=NetMetrics()),
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
-        groups=SimpleNamespace(active_slots=list),
+        groups=SimpleNamespace(active_slots=list, losses=AsyncMock(report=AsyncMock(return_value={}))),
+        share_losses=dict,
+        certificates=SimpleNamespace(expiries_s={}),
         transactions=SimpleNamespace(
             stuck=list,
             shards=lambda: iter([TransactionShard(TransactionConfig())]),

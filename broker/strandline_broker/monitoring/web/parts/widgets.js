@@ -85,7 +85,7 @@ export function sparkline(samples) {
 /** Describe whether a lag is growing or shrinking. A group that has lost records is never called caught up. */
 export function lagTrend(samples, lost) {
   const [change, lag] = [changePerSecond(samples), samples.at(-1)?.[1]];
-  if (lag === 0) return lost > 0 ? h("span.warn", "records lost") : muted("caught up");
+  if (lag === 0) return lost > 0 ? h("span.warn", "after a loss") : muted("caught up");
   if (change === null) return null;
   if (change === 0) return muted("steady");
   const speed = Math.abs(change);
