@@ -1,10 +1,16 @@
-"""`strandline mirror plan`: what a mirror would copy and skip, and what it lacks. It changes neither cluster."""
+"""`strandline mirror plan`: what a mirror would copy and skip, and what it lacks. It changes neither cluster.
+
+A mirror copies topics, group offsets and ACLs from a *source* cluster to a *target* cluster. The plan uses the mirror's own
+`Copier` to discover them, and then checks the permissions that copying would need. A failed request usually becomes one of
+the plan's problems, so that a single run reports as much as possible.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
@@ -14,7 +20,7 @@ from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, check_rules, read
 from strandline_cli.mirror.cluster import Cluster, Key
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, check, problem_of
-from strandline_cli.mirror.state import Topic
+from strandline_cli.mirror.state import Mirror, Topic
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.acl import AclRule, Operation, Permission
 from strandline_cluster.mirroring import (
@@ -24,15 +30,16 @@ from strandline_cluster.mirroring import (
     checkpoint_group,
 )
 
-_SOURCE_TOPIC: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
-_TARGET_TOPIC: Final = (
-    *_SOURCE_TOPIC,
+_SOURCE_TOPIC_OPERATIONS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
+_TARGET_TOPIC_OPERATIONS: Final = (
+    *_SOURCE_TOPIC_OPERATIONS,
     Operation.WRITE,
     Operation.DELETE,
     Operation.ALTER,
     Operation.ALTER_CONFIGS,
 )
 _NOT_REPORTED: Final = -(1 << 31)
+"""Kafka's value for a bit field of authorized operations that the broker has not filled in."""
 
 
 @dataclass
@@ -48,6 +55,17 @@ class PlannedTopic:
     """The names of the source topic's own settings that are not copied."""
     size_bytes: int | None = None
     """The size on the source's disks, without replicas and tiered records. It needs Describe on the cluster."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the JSON form."""
+        return {
+            "name": self.name,
+            "partitions": self.partitions,
+            "exists": self.exists,
+            "bytes": self.size_bytes,
+            "settings": self.settings,
+            "skippedSettings": self.skipped,
+        }
 
 
 @dataclass
@@ -69,17 +87,7 @@ class Plan:
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form."""
         return {
-            "topics": [
-                {
-                    "name": topic.name,
-                    "partitions": topic.partitions,
-                    "exists": topic.exists,
-                    "bytes": topic.size_bytes,
-                    "settings": topic.settings,
-                    "skippedSettings": topic.skipped,
-                }
-                for topic in self.topics
-            ],
+            "topics": [topic.to_json() for topic in self.topics],
             "groups": self.groups,
             "acls": [rule.to_object() for rule in self.acls],
             "deletedAcls": [rule.to_object() for rule in self.deleted_acls],
@@ -90,6 +98,15 @@ class Plan:
         }
 
 
+@dataclass(frozen=True, slots=True)
+class _GroupAccess:
+    """A permission that the mirror needs on a group."""
+
+    cluster: Cluster
+    group: str
+    operation: Operation
+
+
 async def make_plan(copier: Copier) -> Plan:
     """Read both clusters, and return the plan."""
     mirror, plan = copier.mirror, Plan()
@@ -98,54 +115,58 @@ async def make_plan(copier: Copier) -> Plan:
         return Plan(problems=problems)
     status = copier.status()
     plan.problems += status.problems
-    plan.problems += [problem for topic in status.topics for problem in topic.problems]
+    for topic_status in status.topics:
+        plan.problems += topic_status.problems
     topics = [
         topic
         for topic in mirror.topics.values()
         if topic.source and topic.source_settings and not topic.promoted
     ]
-    sizes = await _sizes(mirror.source, topics)
+    sizes = await _read_sizes(mirror.source, topics)
     for topic in topics:
-        assert topic.source is not None and topic.source_settings is not None  # noqa: PT018
-        own = [name for name, setting in sorted(topic.source_settings.items()) if setting.is_explicit]
-        parts = [sizes.get((topic.name, index)) for index in topic.source.leaders]
-        plan.topics.append(
-            PlannedTopic(
-                topic.name,
-                len(topic.source.leaders),
-                topic.target is not None,
-                {**topic.settings, MIRROR_SOURCE: topic.origin},
-                [name for name in own if name not in topic.settings],
-                None if None in parts else sum(size or 0 for size in parts),
-            )
-        )
+        plan.topics.append(_plan_topic(topic, sizes))
         plan.warnings += forecast.warnings(topic, sizes)
-    await _check_topics(copier, plan)
+    plan.problems += await _check_topic_access(mirror, plan.topics)
     if not any(problem.reason is Reason.ACCESS_DENIED for problem in plan.problems):
         plan.problems += await forecast.stalls(mirror, topics, sizes)
-    with _noting(plan, "log start offsets"):
-        await _check_log_starts(copier, plan)
-    await _check_groups(copier, plan)
+    plan.problems += await _check_log_starts(mirror)
+    groups, listing_problems = await copier.groups.list_groups()
+    plan.groups = sorted(groups)
+    plan.problems += listing_problems
+    plan.problems += await _check_group_access(_needed_group_access(mirror, plan))
     if mirror.spec.acls:
-        with _noting(plan, "ACLs"):
-            await _check_acls(copier, plan)
+        with _collect_failure(plan.problems, "ACLs"):
+            await _add_acls(copier, plan)
     return plan
 
 
-@contextlib.contextmanager
-def _noting(plan: Plan, subject: str) -> Iterator[None]:
-    try:
-        yield
-    except RequestError as error:
-        problem = problem_of(error, subject)
-        plan.problems.append(
-            problem._replace(message=problem.message.partition("; `strandline mirror plan`")[0])
-        )
+# -- topics ------------------------------------------------------------------------------------------------------------
 
 
-async def _sizes(source: Cluster, topics: Collection[Topic]) -> dict[Key, int]:
+def _plan_topic(topic: Topic, sizes: Mapping[Key, int]) -> PlannedTopic:
+    assert topic.source is not None
+    assert topic.source_settings is not None
+    explicit_settings = {name for name, setting in topic.source_settings.items() if setting.is_explicit}
+    keys = _source_partitions(topic)
+    is_size_known = all(key in sizes for key in keys)
+    return PlannedTopic(
+        name=topic.name,
+        partitions=len(keys),
+        exists=topic.target is not None,
+        settings={**topic.settings, MIRROR_SOURCE: topic.origin},
+        skipped=sorted(explicit_settings.difference(topic.settings)),
+        size_bytes=sum(sizes[key] for key in keys) if is_size_known else None,
+    )
+
+
+def _source_partitions(topic: Topic) -> list[Key]:
+    return [(topic.name, index) for index in topic.source.leaders] if topic.source else []
+
+
+async def _read_sizes(source: Cluster, topics: Collection[Topic]) -> dict[Key, int]:
+    """Return the bytes of each partition on its leader's disk."""
     sizes: dict[Key, int] = {}
-    keys = [(topic.name, index) for topic in topics if topic.source for index in topic.source.leaders]
+    keys = list(chain.from_iterable(map(_source_partitions, topics)))
     for broker, led in calls.by_leader(source, keys).items():
         indexes: dict[str, list[int]] = {}
         for name, index in led:
@@ -157,100 +178,157 @@ async def _sizes(source: Cluster, topics: Collection[Topic]) -> dict[Key, int]:
     return sizes
 
 
-def _lacking(cluster: Cluster, resource: str, allowed: int, needed: Iterable[Operation]) -> list[Problem]:
-    """Return a problem if the bit field of authorized operations lacks a needed one."""
-    missing = [
-        operation.text for operation in needed if allowed != _NOT_REPORTED and not allowed >> operation & 1
-    ]
-    message = f"in the {cluster.side}, allow {', '.join(missing)} on {resource}"
-    return [Problem(Reason.ACCESS_DENIED, message)] if missing else []
-
-
-async def _check_topics(copier: Copier, plan: Plan) -> None:
-    source, target = copier.mirror.source, copier.mirror.target
-    existing = [topic for topic in plan.topics if topic.exists]
-    for cluster, topics, needed in ((source, plan.topics, _SOURCE_TOPIC), (target, existing, _TARGET_TOPIC)):
-        body = {
-            "topics": [{"name": topic.name} for topic in topics],
-            "allow_auto_topic_creation": False,
-            "include_topic_authorized_operations": True,
-        }
-        with _noting(plan, "topics"):
-            for found in (await cluster.send(ApiKey.METADATA, body)).topics:
-                plan.problems += _lacking(
-                    cluster, f"topic {found.name}", found.topic_authorized_operations, needed
-                )
-    for topic in plan.topics:
+async def _check_topic_access(mirror: Mirror, topics: Sequence[PlannedTopic]) -> list[Problem]:
+    """Check the permissions on existing topics, and let the target validate the creation of the others."""
+    existing_topics = [topic for topic in topics if topic.exists]
+    problems = await _check_topic_operations(mirror.source, topics, _SOURCE_TOPIC_OPERATIONS)
+    problems += await _check_topic_operations(mirror.target, existing_topics, _TARGET_TOPIC_OPERATIONS)
+    for topic in topics:
         if not topic.exists:
-            with _noting(plan, f"creating topic {topic.name}"):
+            with _collect_failure(problems, f"creating topic {topic.name}"):
                 await calls.create_topic(
-                    target, topic.name, topic.partitions, topic.settings, validate_only=True
+                    mirror.target, topic.name, topic.partitions, topic.settings, validate_only=True
                 )
+    return problems
 
 
-async def _check_log_starts(copier: Copier, plan: Plan) -> None:
-    topics = list(copier.mirror.following())
-    failures = await offsets.compare_log_starts(copier.mirror, topics)
-    found = (
-        rules.deleted_in_target(entry.name, entry.state) for topic in topics for entry in topic.partitions
-    )
-    plan.problems += filter(None, found)
-    if failures:
-        raise failures[0]
+async def _check_topic_operations(
+    cluster: Cluster, topics: Iterable[PlannedTopic], needed: Sequence[Operation]
+) -> list[Problem]:
+    request = {
+        "topics": [{"name": topic.name} for topic in topics],
+        "allow_auto_topic_creation": False,
+        "include_topic_authorized_operations": True,
+    }
+    problems: list[Problem] = []
+    with _collect_failure(problems, "topics"):
+        response = await cluster.send(ApiKey.METADATA, request)
+        for topic in response.topics:
+            problems += _denials(cluster, f"topic {topic.name}", topic.topic_authorized_operations, needed)
+    return problems
 
 
-async def _check_groups(copier: Copier, plan: Plan) -> None:
-    source, target = copier.mirror.source, copier.mirror.target
-    groups, problems = await copier.groups.list_groups()
-    plan.groups = sorted(groups)
-    plan.problems += problems
-    own = [CUT_OVER_GROUP, PROMOTIONS_GROUP, *(checkpoint_group(topic.name) for topic in plan.topics)]
+async def _check_log_starts(mirror: Mirror) -> list[Problem]:
+    """Return a problem for each partition in which only the target has deleted records."""
+    topics = list(mirror.following())
+    problems: list[Problem] = []
+    with _collect_failure(problems, "log start offsets"):
+        failures = await offsets.compare_log_starts(mirror, topics)
+        for topic in topics:
+            verdicts = [
+                rules.deleted_in_target(partition.name, partition.state) for partition in topic.partitions
+            ]
+            problems += [problem for problem in verdicts if problem is not None]
+        if failures:
+            raise failures[0]
+    return problems
 
-    async def check_group(entry: tuple[Cluster, str, Operation]) -> None:
-        cluster, name, needed = entry
 
-        def read(response: Any) -> list[Problem]:
-            (group,) = response.groups
-            if group.error_code not in (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.GROUP_ID_NOT_FOUND):
-                check(cluster.side, group)
-            allowed = (
-                0 if group.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED else group.authorized_operations
-            )
-            return _lacking(cluster, f"group {name}", allowed, [needed])
+# -- groups ------------------------------------------------------------------------------------------------------------
 
-        body = {"groups": [name], "include_authorized_operations": True}
-        # A cluster creates its coordinators' topic on first use.
+
+def _needed_group_access(mirror: Mirror, plan: Plan) -> list[_GroupAccess]:
+    # The mirror stores its own state as the offsets of these groups.
+    state_groups = [
+        CUT_OVER_GROUP,
+        PROMOTIONS_GROUP,
+        *(checkpoint_group(topic.name) for topic in plan.topics),
+    ]
+    in_source = [_GroupAccess(mirror.source, group, Operation.DESCRIBE) for group in plan.groups]
+    in_target = [_GroupAccess(mirror.target, group, Operation.READ) for group in plan.groups + state_groups]
+    return in_source + in_target
+
+
+async def _check_group_access(needed: Sequence[_GroupAccess]) -> list[Problem]:
+    problems: list[Problem] = []
+
+    async def check_access(access: _GroupAccess) -> None:
+        # A new cluster has no coordinator yet, because it creates its coordinators' topic on first use.
         with contextlib.suppress(RequestError):
-            found = await cluster.send_to_coordinator(name, ApiKey.DESCRIBE_GROUPS, body, read)
-            plan.problems += found
+            allowed_bits = await _read_group_operations(access.cluster, access.group)
+            problems.extend(
+                _denials(access.cluster, f"group {access.group}", allowed_bits, [access.operation])
+            )
 
-    checks = [(source, name, Operation.DESCRIBE) for name in plan.groups]
-    await calls.for_each(
-        [*checks, *((target, name, Operation.READ) for name in (*plan.groups, *own))], check_group
-    )
+    await calls.for_each(needed, check_access)
+    return problems
 
 
-async def _check_acls(copier: Copier, plan: Plan) -> None:
+async def _read_group_operations(cluster: Cluster, name: str) -> int:
+    """Return the bit field of the operations that the mirror may perform on a group."""
+
+    def parse(response: Any) -> int:
+        (group,) = response.groups
+        if group.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
+            return 0
+        if group.error_code != ErrorCode.GROUP_ID_NOT_FOUND:
+            check(cluster.side, group)
+        return int(group.authorized_operations)
+
+    request = {"groups": [name], "include_authorized_operations": True}
+    return await cluster.send_to_coordinator(name, ApiKey.DESCRIBE_GROUPS, request, parse)
+
+
+# -- ACLs --------------------------------------------------------------------------------------------------------------
+
+
+async def _add_acls(copier: Copier, plan: Plan) -> None:
+    """Fill in the plan's ACLs and users. If a request raises RequestError, the earlier results stay in the plan."""
     mirror = copier.mirror
     acls = await read_acls(mirror)
     plan.acls, plan.deleted_acls = sorted(acls.wanted & acls.selected), sorted(acls.surplus)
     plan.skipped_acls = sum(not rules.narrow(rule, mirror.spec) for rule in acls.theirs or ())
     plan.warnings += [text for _, text in differences.omitted_acls(acls)]
     if acls.ours is None or acls.theirs is None:
-        plan.problems += [AUTHORIZATION_DISABLED] if acls.theirs else []
+        if acls.theirs:
+            plan.problems.append(AUTHORIZATION_DISABLED)
         return
     problem = check_rules(acls.missing)
     # The copier's pass also reads the requests for promotions, for which a new cluster has no coordinator yet.
     with contextlib.suppress(RequestError):
         problem = await copier.acls.copy(write=False)
-    plan.problems += [problem] if problem else []
-    described = await mirror.target.send(
-        ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True}
-    )
-    plan.problems += _lacking(
-        mirror.target, "the cluster", described.cluster_authorized_operations, [Operation.ALTER]
-    )
-    response = await mirror.target.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
-    known = {f"User:{result.user}" for result in response.results if not result.error_code}
-    allowed = {rule.principal for rule in acls.wanted if rule.permission is Permission.ALLOW}
-    plan.users = sorted(name.removeprefix("User:") for name in allowed - known - {"User:*", "User:ANONYMOUS"})
+    if problem:
+        plan.problems.append(problem)
+    plan.problems += await _check_may_alter_acls(mirror.target)
+    plan.users = _users_without_password(acls.wanted, await _read_scram_principals(mirror.target))
+
+
+async def _check_may_alter_acls(cluster: Cluster) -> list[Problem]:
+    response = await cluster.send(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
+    return _denials(cluster, "the cluster", response.cluster_authorized_operations, [Operation.ALTER])
+
+
+async def _read_scram_principals(cluster: Cluster) -> set[str]:
+    response = await cluster.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
+    return {f"User:{result.user}" for result in response.results if not result.error_code}
+
+
+def _users_without_password(acls: Iterable[AclRule], scram_principals: set[str]) -> list[str]:
+    allowed_principals = {rule.principal for rule in acls if rule.permission is Permission.ALLOW}
+    without_password = allowed_principals - scram_principals - {"User:*", "User:ANONYMOUS"}
+    return sorted(principal.removeprefix("User:") for principal in without_password)
+
+
+# -- problems ----------------------------------------------------------------------------------------------------------
+
+
+def _denials(
+    cluster: Cluster, resource: str, allowed_bits: int, needed: Iterable[Operation]
+) -> list[Problem]:
+    """Return a problem if a bit field of authorized operations lacks a needed operation."""
+    if allowed_bits == _NOT_REPORTED:
+        return []
+    denied = [operation.text for operation in needed if not allowed_bits & (1 << operation)]
+    message = f"in the {cluster.side}, allow {', '.join(denied)} on {resource}"
+    return [Problem(Reason.ACCESS_DENIED, message)] if denied else []
+
+
+@contextlib.contextmanager
+def _collect_failure(problems: list[Problem], subject: str) -> Iterator[None]:
+    """Append a failed request to `problems`, without the usual advice to run this very command."""
+    try:
+        yield
+    except RequestError as error:
+        problem = problem_of(error, subject)
+        message, _, _ = problem.message.partition("; `strandline mirror plan`")
+        problems.append(problem._replace(message=message))

@@ -1,13 +1,23 @@
-"""Finds where a partition continues, and verifies that the source still has the history that the target has copied."""
+"""Finds where the copy of a partition continues, and checks that continuing is safe.
+
+A mirror copies records from a *source* cluster to the same offsets of a *target* cluster, so the copy continues at the
+target's end offset. That is safe only if the source still has the history that was copied, and has not deleted the records
+that come next. The *seam* is where the two logs must join: the target's last batch, and the source's batch at that offset.
+The *checkpoint* (`Partition.state`) is what the mirror remembers about a partition across restarts.
+
+`resume` reads both logs, lets `rules` judge the seam, and records the result in the partition. It changes neither cluster.
+"""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
+from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
 from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, logger
@@ -15,111 +25,121 @@ from strandline_cli.mirror.status import Problem, Reason
 
 _READ_WAIT_MS: Final = 1000
 _READ_ATTEMPTS: Final = 5
+_IDLE_RETRY_S: Final = 1
+
+
+@dataclass(frozen=True, slots=True)
+class _TargetLog:
+    """The offsets of the target's partition."""
+
+    start: int
+    end: int
+    last_stable: int
+
+
+@dataclass(frozen=True, slots=True)
+class _SourceLog:
+    """The offsets of the source's partition."""
+
+    start: int
+    end: int
+    leader_epoch: int
+    """The epoch before the offsets were requested. A verification is valid only for this epoch."""
+    requested_at: float
+    """Seconds on the monotonic clock."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Seam:
+    """The two batches to compare. A batch is None if its log has no readable batch there."""
+
+    target_batch: bytes | None
+    source_batch: bytes | None
+    """If the source has deleted the batch at the seam, this is the first batch that it still has."""
 
 
 async def resume(mirror: Mirror, partition: Partition) -> None:
-    """Verify a partition, or record why that failed. This changes neither cluster."""
+    """Mark a partition as ready to be copied, or record the problem that prevents it."""
     try:
-        problem = await _verify(mirror, partition)
+        await _resume(mirror, partition)
     except RequestError as error:
-        (mirror.source if error.side is Side.SOURCE else mirror.target).stale.set()
-        problem = problem_of(error, partition.name)
+        cluster = mirror.source if error.side is Side.SOURCE else mirror.target
+        cluster.stale.set()  # The leader may have changed, so the metadata must be read again.
+        partition.fail(problem_of(error, partition.name), mirror.clock.monotonic())
     except DecodeError as error:
         problem = Problem(Reason.SOURCE_REJECTED, f"{partition.name}: a batch is unreadable: {error}")
-    if problem is not None:
         partition.fail(problem, mirror.clock.monotonic())
 
 
-async def _verify(mirror: Mirror, partition: Partition) -> Problem | None:
-    topic, source, key = partition.topic, mirror.source, partition.source_key
-    assert topic.target is not None
+async def _resume(mirror: Mirror, partition: Partition) -> None:
+    topic = partition.topic
     # The target is read first. Otherwise, a second copier could move it past the source's end that this one has read.
-    start = await calls.list_offset(mirror.target, partition.key, calls.EARLIEST)
-    position = await calls.list_offset(mirror.target, partition.key, calls.LATEST)
-    stable = await calls.list_offset(mirror.target, partition.key, calls.LATEST, committed=True)
+    target = await _read_target_log(mirror, partition)
     if await calls.is_promoted(mirror.target, partition.key):
-        # The offsets may include the records of producers.
+        # A promoted topic accepts producers, so its offsets no longer describe the copy.
         topic.promoted = True
-        return None
-    if position < partition.state.offset:
-        # The target has lost records, so the time of the last catch-up no longer applies.
-        partition.state, partition.goal = partition.state._replace(complete_ms=None), None
-    partition.observe_target(position, stable, start)
+        return
+    _record_target(partition, target)
     source_topic = topic.source
     if source_topic is None or partition.is_complete:
-        partition.due_at = mirror.clock.monotonic() + 1
-        return None
-    epoch, sent_at = source.leader(key).epoch, mirror.clock.monotonic()
-    source_start = await calls.list_offset(source, key, calls.EARLIEST)
-    source_end = await calls.list_offset(source, key, calls.LATEST)
-    ours = theirs = None
-    if position > start:
-        ours = await _read_batch(mirror.target, topic.target, partition.key, position - 1)
-    if position and (offset := max(position - 1, source_start)) < source_end:
-        theirs = await _read_batch(source, source_topic, key, offset)
-    evidence = rules.Evidence(
-        position,
-        source_end,
-        rules.compare_batches(ours, theirs),
-        bool(ours and batch.read_header(ours).is_control),
-    )
-    if position and evidence.comparison is not rules.Comparison.SAME and partition.state.epoch is not None:
-        evidence = evidence._replace(epoch_end=await _epoch_end(source, key, partition.state.epoch))
-    problem = rules.check_history(partition.name, partition.state, evidence)
-    partition.observe_source(source_end, sent_at, mirror.clock)
-    # A log can start inside a batch, and the source still returns the whole batch.
-    available_from = min(source_start, batch.read_header(theirs).base_offset) if theirs else source_start
-    problem = problem or _check_range(mirror, partition, available_from, source_end)
-    if problem is None and topic.source is not None and topic.source.id == source_topic.id:
-        _accept(partition, evidence, ours, theirs, source_start)
-        partition.verified_epoch, partition.continued_at = epoch, mirror.clock.monotonic()
-    return problem
+        partition.due_at = mirror.clock.monotonic() + _IDLE_RETRY_S
+        return
 
-
-def _check_range(mirror: Mirror, partition: Partition, start: int, end: int) -> Problem | None:
-    cut = partition.state.cut
-    if cut is not None and end < cut:
-        return Problem(
-            Reason.SOURCE_TRUNCATED, f"{partition.name}: the source ends at offset {end}, before {cut}"
-        )
-    problem = rules.check_retention(partition.name, partition.copied or 0, partition.state, start)
+    source = await _read_source_log(mirror, partition)
+    seam = await _read_seam(mirror, partition, source_topic, source, target)
+    evidence = _evidence_from(seam, source, target)
     if (
-        problem
-        and mirror.spec.copy is None
-        and rules.is_repartition_topic(partition.topic.name, partition.topic.settings)
+        target.end > 0
+        and evidence.comparison is not rules.Comparison.SAME
+        and partition.state.epoch is not None
     ):
-        logger.info(
-            "%s: skipping to offset %d; Kafka Streams has processed and deleted earlier records",
-            partition.name,
-            start,
-        )
-        return None
-    return problem
+        # The batches do not prove a common history, so the source's leader epochs must tell.
+        epoch_end = await _read_epoch_end(mirror.source, partition.source_key, partition.state.epoch)
+        evidence = evidence._replace(epoch_end=epoch_end)
+
+    # `check_history` needs the source's previous end offset, which `observe_source` overwrites.
+    history_problem = rules.check_history(partition.name, partition.state, evidence)
+    partition.observe_source(source.end, source.requested_at, mirror.clock)
+    if problem := history_problem or _check_remaining_records(mirror, partition, source, seam):
+        partition.fail(problem, mirror.clock.monotonic())
+    elif topic.source is not None and topic.source.id == source_topic.id:
+        # The source's topic was not deleted or replaced during the requests.
+        checkpoint = _updated_checkpoint(partition.state, source, seam, evidence.comparison)
+        _record_success(partition, checkpoint, source, mirror.clock.monotonic())
 
 
-def _accept(
-    partition: Partition,
-    evidence: rules.Evidence,
-    ours: bytes | None,
-    theirs: bytes | None,
-    source_start: int,
-) -> None:
-    """Bring the checkpoint up to date with a successful verification."""
-    state = partition.state
-    if evidence.comparison is rules.Comparison.SAME and theirs is not None:
-        header = batch.read_header(theirs)
-        if header.leader_epoch != state.epoch:
-            state = state._replace(epoch=header.leader_epoch, epoch_start=header.base_offset)
-    if state.complete_ms is None and ours is not None:
-        # The missing records were written after the last one that the target has.
-        state = state._replace(
-            complete_ms=min(max(batch.read_header(ours).max_timestamp, 0), state.observed_ms or 0)
-        )
-    if state.cut is not None and state.first_offset is None:
-        state = state._replace(first_offset=min(source_start, state.cut))
-    if state.problem is not None and state.problem.reason in rules.CHANGED_HISTORY:
-        state, partition.tracked.problem = state._replace(problem=None), None
-    partition.state, partition.source_start, partition.empty_until = state, source_start, 0
+# -- requests ----------------------------------------------------------------------------------------------------------
+
+
+async def _read_target_log(mirror: Mirror, partition: Partition) -> _TargetLog:
+    return _TargetLog(
+        start=await calls.list_offset(mirror.target, partition.key, calls.EARLIEST),
+        end=await calls.list_offset(mirror.target, partition.key, calls.LATEST),
+        last_stable=await calls.list_offset(mirror.target, partition.key, calls.LATEST, committed=True),
+    )
+
+
+async def _read_source_log(mirror: Mirror, partition: Partition) -> _SourceLog:
+    return _SourceLog(
+        leader_epoch=mirror.source.leader(partition.source_key).epoch,
+        requested_at=mirror.clock.monotonic(),
+        start=await calls.list_offset(mirror.source, partition.source_key, calls.EARLIEST),
+        end=await calls.list_offset(mirror.source, partition.source_key, calls.LATEST),
+    )
+
+
+async def _read_seam(
+    mirror: Mirror, partition: Partition, source_topic: TopicInfo, source: _SourceLog, target: _TargetLog
+) -> _Seam:
+    target_batch = source_batch = None
+    last_copied = target.end - 1
+    if last_copied >= target.start:
+        assert partition.topic.target is not None
+        target_batch = await _read_batch(mirror.target, partition.topic.target, partition.key, last_copied)
+    source_offset = max(last_copied, source.start)
+    if target.end > 0 and source_offset < source.end:
+        source_batch = await _read_batch(mirror.source, source_topic, partition.source_key, source_offset)
+    return _Seam(target_batch, source_batch)
 
 
 async def _read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) -> bytes | None:
@@ -128,30 +148,109 @@ async def _read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int)
     # A response can be empty while the leader reads from its bucket, or throttles the client.
     for _ in range(_READ_ATTEMPTS):
         position = calls.Position(key, topic.id, leader.epoch, offset)
-        row = (await calls.fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)).get(key)
-        if row is None:
+        fetched = (await calls.fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)).get(key)
+        if fetched is None:
             continue
-        check(cluster.side, row)
-        records = row.records or b""
+        check(cluster.side, fetched)
+        records = fetched.records or b""
         if len(records) > batch.MAGIC_OFFSET and records[batch.MAGIC_OFFSET] != batch.MAGIC:
             return None
         for start, header in batch.iter_batches(records):
             if header.next_offset > offset:
-                data = memoryview(records)[start : start + header.size]
-                return bytes(data) if batch.crc_ok(data) else None
+                batch_bytes = memoryview(records)[start : start + header.size]
+                return bytes(batch_bytes) if batch.crc_ok(batch_bytes) else None
     raise RequestError(cluster.side, f"the leader returns no records at offset {offset}")
 
 
-async def _epoch_end(cluster: Cluster, key: Key, epoch: int) -> tuple[int, int]:
+async def _read_epoch_end(cluster: Cluster, key: Key, epoch: int) -> rules.EpochEnd:
+    """Return the partition's newest leader epoch up to `epoch`, and where that epoch ends."""
+    topic_name, index = key
     leader = cluster.leader(key)
-    row = {
-        "partition": key[1],
+    query = {
+        "partition": index,
         "current_leader_epoch": leader.epoch,
         "leader_epoch": min(epoch, leader.epoch),
     }
-    body = {"replica_id": -1, "topics": [{"topic": key[0], "partitions": [row]}]}
-    for topic in (await cluster.send(ApiKey.OFFSET_FOR_LEADER_EPOCH, body, leader.broker)).topics:
-        for found in topic.partitions:
-            check(cluster.side, found)
-            return found.leader_epoch, found.end_offset
+    request = {"replica_id": -1, "topics": [{"topic": topic_name, "partitions": [query]}]}
+    response = await cluster.send(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, leader.broker)
+    for topic in response.topics:
+        for partition in topic.partitions:
+            check(cluster.side, partition)
+            return rules.EpochEnd(partition.leader_epoch, partition.end_offset)
     raise RequestError(cluster.side, "the leader reports no epoch", ErrorCode.UNKNOWN_LEADER_EPOCH)
+
+
+# -- decisions ---------------------------------------------------------------------------------------------------------
+
+
+def _evidence_from(seam: _Seam, source: _SourceLog, target: _TargetLog) -> rules.Evidence:
+    return rules.Evidence(
+        position=target.end,
+        source_end=source.end,
+        comparison=rules.compare_batches(seam.target_batch, seam.source_batch),
+        ends_with_marker=seam.target_batch is not None and batch.read_header(seam.target_batch).is_control,
+    )
+
+
+def _check_remaining_records(
+    mirror: Mirror, partition: Partition, source: _SourceLog, seam: _Seam
+) -> Problem | None:
+    """Return a problem if the source lacks records that remain to be copied."""
+    final_offset = partition.state.cut  # Set if the copy must stop at a fixed offset.
+    if final_offset is not None and source.end < final_offset:
+        message = f"{partition.name}: the source ends at offset {source.end}, before {final_offset}"
+        return Problem(Reason.SOURCE_TRUNCATED, message)
+    available_from = source.start
+    if seam.source_batch is not None:
+        # A log can start inside a batch, and the source still returns the whole batch.
+        available_from = min(available_from, batch.read_header(seam.source_batch).base_offset)
+    problem = rules.check_retention(partition.name, partition.copied or 0, partition.state, available_from)
+    topic = partition.topic
+    if problem and mirror.spec.copy is None and rules.is_repartition_topic(topic.name, topic.settings):
+        logger.info(
+            "%s: skipping to offset %d; Kafka Streams has processed and deleted earlier records",
+            partition.name,
+            available_from,
+        )
+        return None
+    return problem
+
+
+def _updated_checkpoint(
+    checkpoint: Checkpoint, source: _SourceLog, seam: _Seam, comparison: rules.Comparison
+) -> Checkpoint:
+    """Return the checkpoint with what a successful verification has shown."""
+    if comparison is rules.Comparison.SAME and seam.source_batch is not None:
+        header = batch.read_header(seam.source_batch)
+        if header.leader_epoch != checkpoint.epoch:
+            checkpoint = checkpoint._replace(epoch=header.leader_epoch, epoch_start=header.base_offset)
+    if checkpoint.complete_ms is None and seam.target_batch is not None:
+        # The missing records were written after the last one that the target has.
+        last_copied_ms = max(batch.read_header(seam.target_batch).max_timestamp, 0)
+        checkpoint = checkpoint._replace(complete_ms=min(last_copied_ms, checkpoint.observed_ms or 0))
+    if checkpoint.cut is not None and checkpoint.first_offset is None:
+        checkpoint = checkpoint._replace(first_offset=min(source.start, checkpoint.cut))
+    return checkpoint
+
+
+# -- changes of the partition ------------------------------------------------------------------------------------------
+
+
+def _record_target(partition: Partition, target: _TargetLog) -> None:
+    if target.end < partition.state.offset:
+        # The target has lost records, so the time of the last catch-up no longer applies.
+        partition.state = partition.state._replace(complete_ms=None)
+        partition.goal = None
+    partition.observe_target(copied=target.end, stable=target.last_stable, start=target.start)
+
+
+def _record_success(partition: Partition, checkpoint: Checkpoint, source: _SourceLog, now: float) -> None:
+    if checkpoint.problem is not None and checkpoint.problem.reason in rules.CHANGED_HISTORY:
+        # The logs differed earlier, and now they match again.
+        checkpoint = checkpoint._replace(problem=None)
+        partition.tracked.problem = None
+    partition.state = checkpoint
+    partition.source_start = source.start
+    partition.empty_until = 0
+    partition.verified_epoch = source.leader_epoch
+    partition.continued_at = now

@@ -290,6 +290,13 @@ def _identity(header: batch.BatchHeader) -> tuple[int, ...]:
     return header.base_offset, producer, header.producer_epoch, header.base_sequence, header.is_control
 
 
+class EpochEnd(NamedTuple):
+    """A leader epoch, and the offset after its last record. Both are -1 if the leader knows no such epoch."""
+
+    epoch: int
+    end_offset: int
+
+
 class Evidence(NamedTuple):
     """What the two clusters report about a partition whose target ends at `position`."""
 
@@ -298,7 +305,7 @@ class Evidence(NamedTuple):
     comparison: Comparison
     ends_with_marker: bool = False
     """Whether the target's last batch is a transaction marker. A recovery from the bucket can write one."""
-    epoch_end: tuple[int, int] | None = None
+    epoch_end: EpochEnd | None = None
     """The source's newest epoch up to the checkpoint's, and that epoch's end offset (OffsetForLeaderEpoch)."""
 
 
