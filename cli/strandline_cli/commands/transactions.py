@@ -1,16 +1,24 @@
-"""`strandline transactions`: lists, describes and aborts transactions."""
+"""`strandline transactions`: lists, describes and aborts transactions.
+
+A cluster has two views of a transaction. Its *coordinator*, the broker that decides its outcome, knows it by the producer's
+transactional id (`Transaction`). The leader of each partition knows only that a producer has written records that are
+neither committed nor aborted (`OpenWrite`). An open write *hangs* if no coordinator knows of it. Nothing will end it, so
+it blocks the partition's `read_committed` consumers until an administrator aborts it.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
+from strandline_cli.client.admin.transactions import OpenWrite, Transaction
 from strandline_cli.client.connection import (
     TIMEOUT_S,
     Target,
@@ -20,7 +28,7 @@ from strandline_cli.client.connection import (
     names_of,
 )
 from strandline_cli.client.denials import needs
-from strandline_cli.client.positions import list_offsets
+from strandline_cli.client.positions import Partition, list_offsets
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     WIDE,
@@ -35,13 +43,27 @@ from strandline_cli.output import (
 )
 from strandline_cluster.validation.quantity import format_time
 
-_OFFLINE: Final = (
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+_COLUMNS: Final = ("TRANSACTIONAL-ID", "STATE", "OPEN-FOR", "TOPICS")
+_WIDE_COLUMNS: Final = (*_COLUMNS, "PRODUCER", "EPOCH", "COORDINATOR", "TIMEOUT")
+_WRITE_COLUMNS: Final = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRANSACTIONAL-ID")
+_COORDINATORS_OFFLINE: Final = (
     "partitions of __transaction_state are offline, so some transactional ids have no coordinator"
 )
 _MAY_BE_HIDDEN: Final = (
     "also appears to hang if you may not describe its transactional id, or if its coordinator is offline and you may "
     "not describe the topic __transaction_state"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Partitions:
+    """The partitions to search for open writes. An offline partition has no leader that could report them."""
+
+    online: list[Partition]
+    offline: list[Partition]
 
 
 @click.group(cls=Commands, default="list")
@@ -67,95 +89,17 @@ def list_(topic: str | None, hanging: bool, output: str, target: Target) -> None
     """List the transactional ids with the state of their latest transaction."""
     check_name("topic", topic)
     if queries.has_offline_coordinator(target.admin()):
-        warn(_OFFLINE)
-    if topic is not None or hanging:
-        _list_writes(target, topic, output, hanging=hanging)
+        warn(_COORDINATORS_OFFLINE)
+    if topic is None and not hanging:
+        _print_transactions(_read_all_transactions(target), output)
         return
-    with protocol_admin.connect(target) as admin:
-        found = queries.describe_transactions(admin, queries.list_ids(admin))
-    if print_object(output, {"items": list(map(_object, found))}, map(_name, found)):
-        return
-    if not found:
-        click.echo("no transactional ids", err=True)
-        return
-    columns = (
-        "TRANSACTIONAL-ID",
-        "STATE",
-        "OPEN-FOR",
-        "TOPICS",
-        "PRODUCER",
-        "EPOCH",
-        "COORDINATOR",
-        "TIMEOUT",
-    )
-    rows = [
-        (
-            *(transaction.transactional_id, transaction.state, _open_for(transaction)),
-            ",".join(dict.fromkeys(name for name, _ in transaction.partitions)) or None,
-            *(
-                transaction.producer_id,
-                transaction.producer_epoch,
-                transaction.coordinator,
-                f"{transaction.timeout_ms / 1000:g}s",
-            ),
-        )
-        for transaction in found
-    ]
-    width = None if output == WIDE else 4
-    print_table(columns[:width], [row[:width] for row in rows])
-
-
-def _list_writes(target: Target, topic: str | None, output: str, *, hanging: bool) -> None:
     admin = target.admin()
-    if topic is not None:
-        find_topic(admin, topic)
-    leaders = {
-        (name, number): partition.leader
-        for name, metadata in admin.list_topics(timeout=TIMEOUT_S).topics.items()
-        for number, partition in metadata.partitions.items()
-        if topic in (None, name)
-    }
-    if offline := sorted(f"{name}-{number}" for (name, number), leader in leaders.items() if leader < 0):
-        warn(f"the list omits {plural(len(offline), 'partition')} without a leader, such as {offline[0]}")
-    online = [position for position, leader in leaders.items() if leader >= 0]
-    # Only a partition whose last stable offset lags has an open transaction.
-    stable = list_offsets(admin, online, "latest", committed=True)
-    blocked = [
-        position for position, end in list_offsets(admin, stable, "latest").items() if stable[position] < end
-    ]
-    with protocol_admin.connect(target) as protocol:
-        found = [
-            write
-            for write in queries.open_writes(protocol, blocked)
-            if not (hanging and write.transactional_id)
-        ]
-    items = [
-        {
-            "topic": write.partition[0],
-            "partition": write.partition[1],
-            "startOffset": write.start_offset,
-            "producerId": write.producer_id,
-            "transactionalId": write.transactional_id,
-        }
-        for write in found
-    ]
-    names = (f"transaction/{write.transactional_id}" for write in found if write.transactional_id)
-    if print_object(output, {"items": items}, dict.fromkeys(names)):
-        return
-    if items:
-        columns = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRANSACTIONAL-ID")
-        print_table(columns, [item.values() for item in items])
-        if any(not write.transactional_id and write.producer_id < MIRRORED_PRODUCER_BIT for write in found):
-            warn(f"a transaction {_MAY_BE_HIDDEN}")
-        if copied := sorted(
-            {write.partition[0] for write in found if write.producer_id >= MIRRORED_PRODUCER_BIT}
-        ):
-            warn(
-                f"a Mirror has copied the transactions in {', '.join(copied)}. Only the source or a promotion ends them; "
-                "see strandline mirror status"
-            )
-    else:
-        click.echo(f"no {'hanging' if hanging else 'open'} transactions", err=True)
+    partitions = _read_partitions(admin, topic)
+    _warn_about_offline(partitions.offline)
+    writes = _read_open_writes(target, admin, partitions.online)
+    if hanging:
+        writes = [write for write in writes if not write.transactional_id]
+    _print_writes(writes, output, if_empty="no hanging transactions" if hanging else "no open transactions")
 
 
 @transactions.command()
@@ -164,25 +108,10 @@ def _list_writes(target: Target, topic: str | None, output: str, *, hanging: boo
 @cluster_options
 def describe(ids: Sequence[str], output: str, target: Target) -> None:
     """Show the state, producer and partitions of transactional ids."""
-    wanted = _ids(ids)
+    transactional_ids = list(dict.fromkeys(map(_parse_id, ids)))
     with protocol_admin.connect(target) as admin:
-        found = queries.describe_transactions(admin, wanted)
-    items = list(map(_object, found))
-    if print_object(output, items[0] if len(ids) == 1 else {"items": items}, map(_name, found)):
-        return
-    for transaction in found:
-        since = (
-            ""
-            if transaction.start_ms is None
-            else f" since {format_time(transaction.start_ms)} ({_open_for(transaction)})"
-        )
-        click.echo(
-            f"transaction {printable(transaction.transactional_id)}: {transaction.state}{since}, "
-            f"producer {transaction.producer_id}, epoch {transaction.producer_epoch}, "
-            f"coordinator {transaction.coordinator}, timeout {transaction.timeout_ms / 1000:g}s"
-        )
-        if transaction.partitions:
-            print_table(("TOPIC", "PARTITION"), transaction.partitions)
+        descriptions = queries.describe_transactions(admin, transactional_ids)
+    _print_details(descriptions, output, as_list=len(ids) > 1)
 
 
 @transactions.command()
@@ -207,83 +136,191 @@ def abort(
     """
     check_name("topic", topic)
     if name is not None and (topic, partition, start_offset) == (None, None, None):
-        _abort_id(target, _ids([name])[0], yes=yes)
+        _abort_by_id(target, _parse_id(name), yes=yes)
     elif name is None and topic is not None and partition is not None and start_offset is not None:
         _abort_hanging(target, topic, partition, start_offset, yes=yes)
     else:
         raise click.UsageError("name either a TRANSACTIONAL_ID, or --topic, --partition and --start-offset")
 
 
-def _abort_id(target: Target, name: str, *, yes: bool) -> None:
+def _parse_id(argument: str) -> str:
+    """Return the transactional id in `ID`, or in `transaction/ID` as `-o name` prints it."""
+    transactional_id = argument.removeprefix("transaction/")
+    check_name("transaction", transactional_id)
+    return transactional_id
+
+
+# -- requests ----------------------------------------------------------------------------------------------------------
+
+
+def _read_all_transactions(target: Target) -> list[Transaction]:
     with protocol_admin.connect(target) as admin:
-        (found,) = queries.describe_transactions(admin, [name])
-        if found.state != "Ongoing":
-            raise click.ClickException(
-                f"{name} has no transaction that can be aborted; its state is {found.state}"
-            )
-        topics = ", ".join(dict.fromkeys(topic for topic, _ in found.partitions))
+        return queries.describe_transactions(admin, queries.list_ids(admin))
+
+
+def _read_partitions(admin: AdminClient, only_topic: str | None) -> _Partitions:
+    """Return the partitions of all topics, or of `only_topic`. Raises ClickException if that topic does not exist."""
+    if only_topic is not None:
+        find_topic(admin, only_topic)
+    online, offline = [], []
+    for topic, metadata in admin.list_topics(timeout=TIMEOUT_S).topics.items():
+        if only_topic is not None and topic != only_topic:
+            continue
+        for index, partition in metadata.partitions.items():
+            if partition.leader >= 0:
+                online.append((topic, index))
+            else:
+                offline.append((topic, index))
+    return _Partitions(online, offline)
+
+
+def _read_open_writes(target: Target, admin: AdminClient, partitions: Sequence[Partition]) -> list[OpenWrite]:
+    # An open write keeps the last stable offset below the end offset, so other partitions need no further request.
+    stable_offsets = list_offsets(admin, partitions, "latest", committed=True)
+    end_offsets = list_offsets(admin, stable_offsets.keys(), "latest")
+    blocked = [partition for partition, end in end_offsets.items() if stable_offsets[partition] < end]
+    with protocol_admin.connect(target) as protocol:
+        return queries.open_writes(protocol, blocked)
+
+
+# -- aborts ------------------------------------------------------------------------------------------------------------
+
+
+def _abort_by_id(target: Target, transactional_id: str, *, yes: bool) -> None:
+    """Abort a transaction in all its partitions, through its coordinator."""
+    with protocol_admin.connect(target) as admin:
+        (transaction,) = queries.describe_transactions(admin, [transactional_id])
+        _require_ongoing(transaction)
+        topics = ", ".join(_topics_of(transaction))
         warn(
             f"this discards the transaction's records in {topics}, and its producer fails until it is restarted"
         )
         confirm("Abort the transaction?", yes=yes)
-        if not queries.begin_abort(admin, found):
+        if not queries.begin_abort(admin, transaction):
             raise click.ClickException(
-                f"the transaction of {name} has ended meanwhile, and may have been committed; "
+                f"the transaction of {transactional_id} has ended meanwhile, and may have been committed; "
                 "check its records and its producer"
             )
-    queries.fence(target, found)
-    click.echo(f"{printable(_name(found))} aborted")
+    queries.fence(target, transaction)
+    click.echo(f"{printable(_resource_name(transaction))} aborted")
 
 
 def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int, *, yes: bool) -> None:
-    first = target.admin()
-    if partition not in {info.id for info in find_topic(first, topic).partitions}:
-        raise click.ClickException(f"{topic} has no partition {partition}")
-    if queries.has_offline_coordinator(first):
-        raise click.ClickException(
-            f"{_OFFLINE}; bring them back first, because this transaction may be committed"
-        )
+    """Abort a hanging write in one partition, through the partition's leader."""
+    _require_partition_and_coordinators(target.admin(), topic, partition)
     with protocol_admin.connect(target) as admin:
         writes = queries.open_writes(admin, [(topic, partition)])
-        found = next((write for write in writes if write.start_offset == start_offset), None)
-        if found is None:
-            raise click.ClickException(
-                f"no open transaction starts at offset {start_offset} of {topic}-{partition}; list them with: "
-                f"strandline transactions --topic {topic}"
-            )
-        if found.transactional_id is not None:
-            # An abort in one partition would break atomicity if the producer committed afterwards.
-            raise click.ClickException(
-                "this transaction does not hang; abort it in all its partitions with: "
-                f"strandline transactions abort {found.transactional_id}"
-            )
+        write = _choose_hanging_write(writes, topic, partition, start_offset)
         warn(
-            f"this discards the records of producer {found.producer_id} in {topic}-{partition} from offset "
+            f"this discards the records of producer {write.producer_id} in {topic}-{partition} from offset "
             f"{start_offset}. A transaction {_MAY_BE_HIDDEN}"
         )
         confirm("Abort the transaction?", yes=yes)
-        queries.abort_write(admin, found)
+        queries.abort_write(admin, write)
     click.echo(f"transaction at offset {start_offset} of {topic}-{partition} aborted")
 
 
-def _ids(words: Sequence[str]) -> list[str]:
-    ids = list(dict.fromkeys(word.removeprefix("transaction/") for word in words))
-    for name in ids:
-        check_name("transaction", name)
-    return ids
+def _require_ongoing(transaction: Transaction) -> None:
+    if transaction.state != "Ongoing":
+        raise click.ClickException(
+            f"{transaction.transactional_id} has no transaction that can be aborted; its state is {transaction.state}"
+        )
 
 
-def _name(transaction: queries.Transaction) -> str:
-    return f"transaction/{transaction.transactional_id}"
+def _require_partition_and_coordinators(admin: AdminClient, topic: str, partition: int) -> None:
+    if partition not in {info.id for info in find_topic(admin, topic).partitions}:
+        raise click.ClickException(f"{topic} has no partition {partition}")
+    if queries.has_offline_coordinator(admin):
+        raise click.ClickException(
+            f"{_COORDINATORS_OFFLINE}; bring them back first, because this transaction may be committed"
+        )
 
 
-def _open_for(transaction: queries.Transaction) -> str | None:
+def _choose_hanging_write(
+    writes: Sequence[OpenWrite], topic: str, partition: int, start_offset: int
+) -> OpenWrite:
+    """Return the write that starts at `start_offset`. Raises ClickException unless it exists and hangs."""
+    write = next((write for write in writes if write.start_offset == start_offset), None)
+    if write is None:
+        raise click.ClickException(
+            f"no open transaction starts at offset {start_offset} of {topic}-{partition}; list them with: "
+            f"strandline transactions --topic {topic}"
+        )
+    if write.transactional_id is not None:
+        # An abort in one partition would break atomicity if the producer committed afterwards.
+        raise click.ClickException(
+            "this transaction does not hang; abort it in all its partitions with: "
+            f"strandline transactions abort {write.transactional_id}"
+        )
+    return write
+
+
+# -- output of transactions --------------------------------------------------------------------------------------------
+
+
+def _print_transactions(descriptions: Sequence[Transaction], output: str) -> None:
+    document = {"items": [_transaction_json(transaction) for transaction in descriptions]}
+    if print_object(output, document, map(_resource_name, descriptions)):
+        return
+    if not descriptions:
+        click.echo("no transactional ids", err=True)
+    elif output == WIDE:
+        print_table(_WIDE_COLUMNS, map(_wide_row, descriptions))
+    else:
+        print_table(_COLUMNS, map(_row, descriptions))
+
+
+def _print_details(descriptions: Sequence[Transaction], output: str, *, as_list: bool) -> None:
+    items = [_transaction_json(transaction) for transaction in descriptions]
+    if print_object(output, {"items": items} if as_list else items[0], map(_resource_name, descriptions)):
+        return
+    for transaction in descriptions:
+        click.echo(_headline(transaction))
+        if transaction.partitions:
+            print_table(("TOPIC", "PARTITION"), transaction.partitions)
+
+
+def _row(transaction: Transaction) -> list[object]:
+    open_for = "-" if transaction.start_ms is None else _time_since(transaction.start_ms)
+    topics = ",".join(_topics_of(transaction)) or "-"
+    return [transaction.transactional_id, transaction.state, open_for, topics]
+
+
+def _wide_row(transaction: Transaction) -> list[object]:
+    return [
+        *_row(transaction),
+        transaction.producer_id,
+        transaction.producer_epoch,
+        transaction.coordinator,
+        f"{transaction.timeout_ms / 1000:g}s",
+    ]
+
+
+def _headline(transaction: Transaction) -> str:
+    state = transaction.state
+    if transaction.start_ms is not None:
+        state += f" since {format_time(transaction.start_ms)} ({_time_since(transaction.start_ms)})"
     return (
-        None if transaction.start_ms is None else f"{max(0, int(time.time() - transaction.start_ms / 1000))}s"
+        f"transaction {printable(transaction.transactional_id)}: {state}, "
+        f"producer {transaction.producer_id}, epoch {transaction.producer_epoch}, "
+        f"coordinator {transaction.coordinator}, timeout {transaction.timeout_ms / 1000:g}s"
     )
 
 
-def _object(transaction: queries.Transaction) -> dict[str, Any]:
+def _time_since(start_ms: int) -> str:
+    elapsed_s = int(time.time() - start_ms / 1000)
+    return f"{max(0, elapsed_s)}s"  # The coordinator's clock may be ahead of this machine's.
+
+
+def _topics_of(transaction: Transaction) -> list[str]:
+    return sorted({topic for topic, _ in transaction.partitions})
+
+
+def _resource_name(transaction: Transaction) -> str:
+    return f"transaction/{transaction.transactional_id}"
+
+
+def _transaction_json(transaction: Transaction) -> dict[str, object]:
     return {
         "transactionalId": transaction.transactional_id,
         "state": transaction.state,
@@ -293,4 +330,56 @@ def _object(transaction: queries.Transaction) -> dict[str, Any]:
         "timeoutMs": transaction.timeout_ms,
         "startTimeMs": transaction.start_ms,
         "partitions": [{"topic": topic, "partition": number} for topic, number in transaction.partitions],
+    }
+
+
+# -- output of open writes ---------------------------------------------------------------------------------------------
+
+
+def _print_writes(writes: Sequence[OpenWrite], output: str, *, if_empty: str) -> None:
+    names = [f"transaction/{write.transactional_id}" for write in writes if write.transactional_id]
+    if print_object(output, {"items": [_write_json(write) for write in writes]}, dict.fromkeys(names)):
+        return
+    if not writes:
+        click.echo(if_empty, err=True)
+        return
+    rows = [
+        (*write.partition, write.start_offset, write.producer_id, write.transactional_id) for write in writes
+    ]
+    print_table(_WRITE_COLUMNS, rows)
+    for caveat in _caveats(writes):
+        warn(caveat)
+
+
+def _caveats(writes: Sequence[OpenWrite]) -> Iterator[str]:
+    """Yield the reasons why a write without a transactional id may not hang after all."""
+    if any(not write.transactional_id and not _is_mirrored(write) for write in writes):
+        yield f"a transaction {_MAY_BE_HIDDEN}"
+    if mirrored_partitions := [write.partition for write in writes if _is_mirrored(write)]:
+        topics = ", ".join(sorted({topic for topic, _ in mirrored_partitions}))
+        yield (
+            f"a Mirror has copied the transactions in {topics}. Only the source or a promotion ends them; "
+            "see strandline mirror status"
+        )
+
+
+def _is_mirrored(write: OpenWrite) -> bool:
+    """Return whether the write was copied from another cluster, which is where its coordinator runs."""
+    return write.producer_id >= MIRRORED_PRODUCER_BIT
+
+
+def _warn_about_offline(partitions: Sequence[Partition]) -> None:
+    if partitions:
+        example = min(f"{topic}-{index}" for topic, index in partitions)
+        warn(f"the list omits {plural(len(partitions), 'partition')} without a leader, such as {example}")
+
+
+def _write_json(write: OpenWrite) -> dict[str, object]:
+    topic, index = write.partition
+    return {
+        "topic": topic,
+        "partition": index,
+        "startOffset": write.start_offset,
+        "producerId": write.producer_id,
+        "transactionalId": write.transactional_id,
     }
