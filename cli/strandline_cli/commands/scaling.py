@@ -1,7 +1,11 @@
 """`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`.
 
 The first four commands patch the Cluster, and `rebalance` creates a Rebalance, as a user would with kubectl. The
-controller in `strandline dev` does the work whether or not the command waits. Progress is read from the store.
+controller in `strandline dev` does the work whether or not the command waits. Progress is read from the store,
+and `scale_progress` interprets it.
+
+A *cordoned* broker gets no new partitions, and a *drained* broker also hands over those that it has. A Rebalance's *plan*
+is the list of replica moves that the controller has chosen.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ import asyncio
 import contextlib
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,32 +22,30 @@ from typing import Any
 import click
 
 from strandline_cli.client.connection import names_of
+from strandline_cli.client.positions import Partition
 from strandline_cli.commands.inspect import read_slices, store_options, with_store
-from strandline_cli.output import MACHINE_FORMATS, format_table, print_object
+from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object
 from strandline_cli.store import summary
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
 from strandline_cli.store.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
 from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
+from strandline_cli.store.scale_progress import Snapshot, is_rejected
 from strandline_cli.store.stored_cluster import read_world
-from strandline_cluster import transitions
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     LEASE,
     REBALANCE,
     BrokerLease,
-    BrokerPhase,
     Cluster,
     ClusterState,
     Move,
     Object,
-    PartitionSet,
     Rebalance,
     RebalanceMode,
     http_endpoint,
     new_object,
 )
-from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, retry_on_conflict
 from strandline_cluster.validation.manifests import validate
@@ -65,10 +67,10 @@ _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eigh
 
 def broker_ids(text: str) -> frozenset[int]:
     """Parse broker ids such as `3`, `3,4` or `broker-3`. Raises BadParameter."""
-    found = [_BROKER.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
-    if not found or None in found:
+    matches = [_BROKER.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
+    if not matches or None in matches:
         raise click.BadParameter(f"{text!r} is not a broker id; give a number, or several as in 3,4")
-    return frozenset(int(match[1]) for match in found if match is not None)
+    return frozenset(int(match[1]) for match in matches if match is not None)
 
 
 class _Count(click.IntRange):
@@ -103,21 +105,24 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
     Partitions are rebalanced onto new brokers. When scaling down, the brokers with the highest ids are drained first.
     """
     # Also accept kubectl's form: `scale cluster demo --replicas 5`.
-    rest = list(words)
-    wanted = replicas or (_COUNT.convert(rest.pop(), None, click.get_current_context()) if rest else None)
-    if wanted is None or not _names_the_cluster(rest):
+    target_words = list(words)
+    broker_count = replicas or (
+        _COUNT.convert(target_words.pop(), None, click.get_current_context()) if target_words else None
+    )
+    if broker_count is None or not _names_the_cluster(target_words):
         raise click.UsageError("give the number of brokers, for example: strandline scale 5")
 
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
-        old, new = await session.change_cluster(lambda spec: spec.update(replicas=wanted), wait=wait)
-        session.report(_scaled(old, new))
-        if source := (new.meta.annotations.get(ANNOTATION_SOURCE) if old.replicas != wanted else None):
+        change = await session.change_cluster(lambda spec: spec.update(replicas=broker_count), wait=wait)
+        session.report(_describe_scaling(change.old, change.new))
+        source = change.new.meta.annotations.get(ANNOTATION_SOURCE)
+        if source and change.old.replicas != broker_count:
             session.warn(
                 f"{source} in the --manifests directory declares the cluster too; its replicas take effect at the "
                 "next start: change it there"
             )
-        await session.follow(old, new, wait=wait)
+        await session.follow(change, wait=wait)
 
     with_store(data_dir, run)
 
@@ -129,10 +134,12 @@ def _names_the_cluster(words: Sequence[str]) -> bool:
     )
 
 
-def _scaled(old: Cluster, new: Cluster) -> str:
+def _describe_scaling(old: Cluster, new: Cluster) -> str:
     if old.replicas == new.replicas:
-        return f"cluster {new.name} has {_count(new.replicas)} already, or is scaling to that number"
-    line = f"cluster {new.name}: {old.replicas} -> {_count(new.replicas)}"
+        return (
+            f"cluster {new.name} has {plural(new.replicas, 'broker')} already, or is scaling to that number"
+        )
+    line = f"cluster {new.name}: {old.replicas} -> {plural(new.replicas, 'broker')}"
     changed = summary.brokers_text(range(*sorted((old.replicas, new.replicas))))
     if new.replicas < old.replicas:
         return f"{line}; {changed} first hand{'s' * (old.replicas - new.replicas == 1)} over all partitions"
@@ -141,20 +148,16 @@ def _scaled(old: Cluster, new: Cluster) -> str:
     return f"{line}; partitions spread to {changed}"
 
 
-def _count(brokers: int) -> str:
-    return f"{brokers} broker{'s' * (brokers != 1)}"
-
-
 @click.command()
 @_brokers_argument
 @store_options
 def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> None:
     """Stop assigning new partitions to brokers. They keep their current partitions. Undo with `uncordon`."""
 
-    def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
+    def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
         _add(spec, "cordonedBrokers", ids)
 
-    _change_brokers(brokers, change, "take no new partitions", output, data_dir)
+    _change_brokers(brokers, edit, "take no new partitions", output, data_dir)
 
 
 @click.command()
@@ -164,10 +167,10 @@ def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> No
 def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_dir: Path) -> None:
     """Move all partitions off brokers without stopping them. Undo with `uncordon`."""
 
-    def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
+    def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
         _add(spec, "drainedBrokers", ids)
 
-    _change_brokers(brokers, change, "hand over all partitions and keep running", output, data_dir, wait=wait)
+    _change_brokers(brokers, edit, "hand over all partitions and keep running", output, data_dir, wait=wait)
 
 
 @click.command()
@@ -177,12 +180,12 @@ def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_di
 def uncordon(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_dir: Path) -> None:
     """Assign partitions to brokers again after `cordon` or `drain`."""
 
-    def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
+    def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
         for key in ("cordonedBrokers", "drainedBrokers"):
             if left := sorted(set(spec.pop(key, ())) - ids):
                 spec[key] = left
 
-    _change_brokers(brokers, change, "take partitions again", output, data_dir, wait=wait)
+    _change_brokers(brokers, edit, "take partitions again", output, data_dir, wait=wait)
 
 
 def _add(spec: dict[str, Any], key: str, ids: frozenset[int]) -> None:
@@ -191,7 +194,7 @@ def _add(spec: dict[str, Any], key: str, ids: frozenset[int]) -> None:
 
 def _change_brokers(
     brokers: Sequence[frozenset[int]],
-    change: Callable[[dict[str, Any], frozenset[int]], None],
+    edit: Callable[[dict[str, Any], frozenset[int]], None],
     effect: str,
     output: str,
     data_dir: Path,
@@ -203,10 +206,10 @@ def _change_brokers(
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
         await session.check_brokers(ids)
-        old, new = await session.change_cluster(lambda spec: change(spec, ids), wait=wait)
+        change = await session.change_cluster(lambda spec: edit(spec, ids), wait=wait)
         text = summary.brokers_text(ids)
         session.report(f"{text} {effect if len(ids) > 1 else _singular(effect)}")
-        await session.follow(old, new, wait=wait)
+        await session.follow(change, wait=wait)
 
     with_store(data_dir, run)
 
@@ -247,97 +250,21 @@ def rebalance(
         if (await session.read_snapshot()).cluster.suspended:
             raise click.ClickException(_SUSPENDED)
         if cancel:
-            await session.cancel()
-            return
-        await session.check_brokers(leaving or frozenset())
-        mode = RebalanceMode.RUN if run else RebalanceMode.DRY_RUN
-        await session.plan(mode, leaving or frozenset())
+            await session.cancel_rebalance()
+        elif run:
+            await session.run_rebalance()
+        else:
+            await session.preview_rebalance(leaving or frozenset())
 
     with_store(data_dir, work)
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
-    """A snapshot of the objects that scaling involves."""
+class _SpecChange:
+    """The Cluster before and after a command. The two are equal if the command had nothing to change."""
 
-    cluster: Cluster
-    state: ClusterState | None
-    leases: Mapping[int, BrokerLease]
-    rebalances: Sequence[Rebalance]
-    slices: Sequence[PartitionSet]
-
-    @property
-    def running_brokers(self) -> frozenset[int]:
-        """The brokers whose Leases report that they are running."""
-        return frozenset(
-            lease.broker_id
-            for lease in self.leases.values()
-            if lease.held and lease.state is BrokerPhase.RUNNING
-        )
-
-    @property
-    def brokers_to_empty(self) -> frozenset[int]:
-        """The brokers that the Cluster's spec drains or removes."""
-        known = self.leases.keys() | (self.state.leaving.keys() if self.state is not None else set())
-        return self.cluster.drained | {broker_id for broker_id in known if broker_id >= self.cluster.replicas}
-
-    @property
-    def rejected_rebalance(self) -> Rebalance | None:
-        """The automatic Rebalance for these brokers, if the controller has rejected it."""
-        return next(
-            (
-                rebalance
-                for rebalance in self.rebalances
-                if _is_rejected(rebalance)
-                and summary.is_automatic(rebalance)
-                and rebalance.leaving == self.brokers_to_empty
-            ),
-            None,
-        )
-
-    @property
-    def undo_commands(self) -> str:
-        """The commands that cancel the drain or removal."""
-        commands = []
-        if leaving := self.brokers_to_empty - set(range(self.cluster.replicas)):
-            commands.append(f"strandline scale {max(leaving) + 1}")
-        if self.cluster.drained:
-            commands.append(f"strandline uncordon {' '.join(map(str, sorted(self.cluster.drained)))}")
-        return "; ".join(commands)
-
-    def unfinished(self) -> str:
-        """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
-        cluster = self.cluster
-        wanted = frozenset(range(cluster.replicas))
-        active = [rebalance for rebalance in self.rebalances if summary.is_active(rebalance)]
-        if active:
-            return summary.rebalance_line(active[0], self.slices)
-        if missing := wanted - self.running_brokers:
-            why = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
-            return f"waiting for {summary.brokers_text(missing)} to serve{f'; {why}' if why else ''}"
-        visible = summary.partitions(slice_ for slice_ in self.slices if not slice_.deleting)
-        if full := self.brokers_to_empty & {
-            b for _, _, state in visible for b in transitions.target_of(state)
-        }:
-            return f"planning how to empty {summary.brokers_text(full)}"
-        hidden = summary.partitions(slice_ for slice_ in self.slices if slice_.deleting)
-        if full := self.brokers_to_empty & {b for _, _, state in hidden for b in state.replicas}:
-            reported = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
-            return (
-                reported
-                if "deleted topics" in reported
-                else f"moving deleted topics off {summary.brokers_text(full)}"
-            )
-        if leaving := self.brokers_to_empty - cluster.drained:
-            return f"waiting for {summary.brokers_text(leaving)} to stop"
-        spread_over = self.state.spread_over if self.state is not None else None
-        new = (
-            wanted - cluster.drained - cluster.cordoned - (spread_over if spread_over is not None else wanted)
-        )
-        if new and cluster.rebalance_automatic:
-            return f"planning which partitions move to {summary.brokers_text(new)}"
-        moving = len(summary.reassignments(self.slices))
-        return f"{moving} partition{'s' * (moving != 1)} being moved" if moving else ""
+    old: Cluster
+    new: Cluster
 
 
 class _Session:
@@ -390,57 +317,52 @@ class _Session:
     async def check_brokers(self, ids: frozenset[int]) -> None:
         """Raise ClickException for unknown broker ids."""
         snapshot = await self.read_snapshot()
-        known = (
-            snapshot.leases.keys()
-            | snapshot.cluster.cordoned
-            | snapshot.cluster.drained
-            | set(range(snapshot.cluster.replicas))
-        )
-        if unknown := sorted(ids - known):
+        if unknown := sorted(ids - snapshot.known_brokers):
             raise click.ClickException(
                 f"there is no broker {' or '.join(map(str, unknown))}; the cluster has "
-                f"{_count(snapshot.cluster.replicas)}, counted from 0: strandline status"
+                f"{plural(snapshot.cluster.replicas, 'broker')}, counted from 0: strandline status"
             )
 
-    async def change_cluster(
-        self, change: Callable[[dict[str, Any]], None], *, wait: bool
-    ) -> tuple[Cluster, Cluster]:
-        """Change the Cluster's spec and return the old and new Cluster. A ClickException means that nothing changed."""
+    async def change_cluster(self, edit: Callable[[dict[str, Any]], None], *, wait: bool) -> _SpecChange:
+        """Change the Cluster's spec. A ClickException means that nothing changed."""
         if wait and not self.running:
             raise click.ClickException(f"{self.not_running()}, or omit --wait; nothing was changed")
         name = await self._store.cluster_name(CLUSTER_NAME)
 
-        async def attempt() -> tuple[Object, Object]:
+        async def attempt() -> _SpecChange:
             old = await self._cluster(name)
             spec = dict(old["spec"])
-            change(spec)
-            if spec == old["spec"]:
-                return old, old
-            wanted = Cluster.from_object(validate({**old, "spec": spec}, old))
-            world = await read_world(self._store, name)
-            if problem := scale_down_problem(world, wanted):
-                raise click.ClickException(f"{problem}; nothing was changed")
-            if warning := scale_down_warning(world, wanted):
-                self.warn(warning)
-            operations = [{"op": "replace", "path": "/spec", "value": spec}]
-            tests = [("/spec", old["spec"])]
-            new = await self._store.patch_if(
-                CLUSTER, name, uid=old["metadata"]["uid"], tests=tests, operations=operations
-            )
-            return old, new
+            edit(spec)
+            new = old if spec == old["spec"] else await self._replace_spec(old, spec)
+            self._print(new)
+            return _SpecChange(Cluster.from_object(old), Cluster.from_object(new))
 
         try:
-            old, new = await retry_on_conflict(attempt, changed=(Conflict, NotFound))
+            return await retry_on_conflict(attempt, changed=(Conflict, NotFound))
         except ManifestError as error:
             raise click.ClickException(str(error)) from None
         except Conflict:
             raise click.ClickException(f"Cluster {name} is being modified concurrently; try again") from None
-        self._print(new)
-        return Cluster.from_object(old), Cluster.from_object(new)
 
-    async def follow(self, old: Cluster, new: Cluster, *, wait: bool) -> None:
+    async def _replace_spec(self, stored: Object, spec: dict[str, Any]) -> Object:
+        """Check a new spec and write it. Raises Conflict if the stored spec has changed since it was read."""
+        desired = Cluster.from_object(validate({**stored, "spec": spec}, stored))
+        world = await read_world(self._store, desired.name)
+        if problem := scale_down_problem(world, desired):
+            raise click.ClickException(f"{problem}; nothing was changed")
+        if warning := scale_down_warning(world, desired):
+            self.warn(warning)
+        return await self._store.patch_if(
+            CLUSTER,
+            desired.name,
+            uid=stored["metadata"]["uid"],
+            tests=[("/spec", stored["spec"])],
+            operations=[{"op": "replace", "path": "/spec", "value": spec}],
+        )
+
+    async def follow(self, change: _SpecChange, *, wait: bool) -> None:
         """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
-        if not self.running or new.suspended:
+        if not self.running or change.new.suspended:
             obstacle = _SUSPENDED if self.running else self.not_running()
             if wait:
                 raise click.ClickException(f"{obstacle}: the change is stored and takes effect then")
@@ -449,42 +371,48 @@ class _Session:
         started_s = time.monotonic()
         snapshot = await self.read_snapshot()
         # An existing rejection may be stale, so wait for the controller's retry before reporting it.
-        previous = snapshot.rejected_rebalance
+        earlier_rejection = snapshot.rejected_rebalance
         last_line = ""
-        while text := snapshot.unfinished():
+        while remaining_work := snapshot.unfinished():
             waited_s = time.monotonic() - started_s
             rejected = snapshot.rejected_rebalance
-            if rejected is not None and (rejected != previous or waited_s > REJECTION_RETRY_S):
-                await self._report_rejection(old, new, snapshot, wait=wait)
+            if rejected is not None and (rejected != earlier_rejection or waited_s > REJECTION_RETRY_S):
+                await self._handle_rejection(change, snapshot, wait=wait)
                 return
-            planned = any(
-                summary.is_active(rebalance) and rebalance.plan for rebalance in snapshot.rebalances
-            )
+            planned = any(rebalance.plan for rebalance in snapshot.active_rebalances)
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
-                self.report(f"{text}; follow the progress with: strandline status")
+                self.report(f"{remaining_work}; follow the progress with: strandline status")
                 return
-            if wait and text != last_line:
-                self.report(text)
-                last_line = text
+            if wait and remaining_work != last_line:
+                self.report(remaining_work)
+                last_line = remaining_work
             await self._pause()
             snapshot = await self.read_snapshot()
         self.report("done")
 
-    async def _report_rejection(self, old: Cluster, new: Cluster, snapshot: Snapshot, *, wait: bool) -> None:
+    async def _handle_rejection(self, change: _SpecChange, snapshot: Snapshot, *, wait: bool) -> None:
         """Revert a change that the controller rejects. Raises ClickException unless an earlier change is the cause."""
         assert snapshot.rejected_rebalance is not None
         reason = snapshot.rejected_rebalance.status.get("message")
-        if empties_more(old, new):
-            operations = [{"op": "replace", "path": "/spec", "value": old.spec}]
-            with contextlib.suppress(Conflict, NotFound):
-                await self._store.patch_if(
-                    CLUSTER, new.name, uid=new.uid, tests=[("/spec", new.spec)], operations=operations
-                )
-                raise click.ClickException(f"{reason}; the change was reverted")
+        is_cause = empties_more(change.old, change.new)
+        if is_cause and await self._revert(change):
+            raise click.ClickException(f"{reason}; the change was reverted")
         message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {snapshot.undo_commands}"
-        if wait or old.spec == new.spec or empties_more(old, new):
+        if wait or is_cause or change.old.spec == change.new.spec:
             raise click.ClickException(message)
         self.warn(message)
+
+    async def _revert(self, change: _SpecChange) -> bool:
+        """Restore the old spec. Return False if the Cluster has changed again in the meantime."""
+        operations = [{"op": "replace", "path": "/spec", "value": change.old.spec}]
+        tests = [("/spec", change.new.spec)]
+        try:
+            await self._store.patch_if(
+                CLUSTER, change.new.name, uid=change.new.uid, tests=tests, operations=operations
+            )
+        except (Conflict, NotFound):
+            return False
+        return True
 
     async def _pause(self) -> None:
         await asyncio.sleep(POLL_INTERVAL_S)
@@ -495,58 +423,67 @@ class _Session:
 
     # -- Rebalances ----------------------------------------------------------------------------------------------------
 
-    async def plan(self, mode: RebalanceMode, leaving: frozenset[int]) -> None:
-        """Create a Rebalance and print its plan. In Run mode, also print its progress."""
-        cluster = (await self.read_snapshot()).cluster.name
-        name = f"{cluster}-{'run' if mode is RebalanceMode.RUN else 'dry-run'}"
-        spec: dict[str, Any] = {"clusterRef": {"name": cluster}, "mode": mode.value}
-        if leaving:
-            spec["leavingBrokers"] = sorted(leaving)
-        uid = await self._create_rebalance(new_object(REBALANCE, name, spec))
-        rebalance, snapshot = await self._wait_until(
-            name, uid, lambda rebalance: rebalance.plan is not None or _is_rejected(rebalance)
-        )
-        if _is_rejected(rebalance):
-            # The controller retries a rejected Rebalance, so it could start after this command has failed.
-            with contextlib.suppress(Conflict, NotFound):
-                await self._store.delete_if(REBALANCE, name, uid=uid)
-            raise click.ClickException(rebalance.status.get("message", ""))
-        assert rebalance.plan is not None
-        copied = await asyncio.to_thread(bytes_to_copy, snapshot.leases.values()) if rebalance.plan else {}
-        if mode is RebalanceMode.DRY_RUN and self._print(await self._store.get(REBALANCE, name)):
+    async def preview_rebalance(self, leaving: frozenset[int]) -> None:
+        """Print the plan that would balance the brokers and empty the `leaving` ones."""
+        await self.check_brokers(leaving)
+        rebalance = await self._request_plan(RebalanceMode.DRY_RUN, leaving)
+        if self._print(await self._store.get(REBALANCE, rebalance.name)):
             return
-        if rebalance.plan:
-            self.report(format_table(MOVE_COLUMNS, [move_row(move, copied) for move in rebalance.plan]))
-        if load := rebalance.status.get("load"):
-            rows = [(str(row["broker"]), f"{row['before']} %", f"{row['after']} %") for row in load]
-            self.report(format_table(LOAD_COLUMNS, rows))
-        self.report(summary.plan_line(rebalance))
-        if mode is RebalanceMode.DRY_RUN:
-            if rebalance.plan and not leaving:
-                self.report("execute it with: strandline rebalance --run")
-            return
-        last_line = ""
+        await self._report_plan(rebalance)
+        if rebalance.plan and not leaving:
+            self.report("execute it with: strandline rebalance --run")
 
-        def show(rebalance: Rebalance, snapshot: Snapshot) -> None:
-            nonlocal last_line
-            line = summary.rebalance_line(rebalance, snapshot.slices)
-            if line != last_line and not rebalance.ended:
-                self.report(line)
-            last_line = line
-
-        rebalance, _ = await self._wait_until(name, uid, lambda rebalance: rebalance.ended, show)
-        self.report(f"{rebalance.status.get('phase', '')}: {rebalance.status.get('message', '')}")
-        self._print(await self._store.get(REBALANCE, name))
-        if rebalance.status.get("phase") != "Done":
+    async def run_rebalance(self) -> None:
+        """Start a Rebalance, and print its plan and its progress. Raises ClickException unless it completes."""
+        rebalance = await self._request_plan(RebalanceMode.RUN, leaving=frozenset())
+        await self._report_plan(rebalance)
+        rebalance = await self._follow_rebalance(rebalance)
+        phase = rebalance.status.get("phase", "")
+        self.report(f"{phase}: {rebalance.status.get('message', '')}")
+        self._print(await self._store.get(REBALANCE, rebalance.name))
+        if phase != "Done":
             raise click.ClickException(
                 "the plan was not completed; start again with: strandline rebalance --run"
             )
 
-    async def _create_rebalance(self, obj: Object) -> str:
-        """Create a Rebalance, replacing the previous one of the same name, and return its UID."""
+    async def _request_plan(self, mode: RebalanceMode, leaving: frozenset[int]) -> Rebalance:
+        """Create a Rebalance, and return it once it has a plan. Raises ClickException if the controller rejects it."""
+        cluster_name = await self._store.cluster_name(CLUSTER_NAME)
+        created = await self._create_rebalance(_new_rebalance(cluster_name, mode, leaving))
+        rebalance = await self._wait_until(
+            created, lambda latest: latest.plan is not None or is_rejected(latest)
+        )
+        if is_rejected(rebalance):
+            # The controller retries a rejected Rebalance, so it could start after this command has failed.
+            with contextlib.suppress(Conflict, NotFound):
+                await self._store.delete_if(REBALANCE, rebalance.name, uid=rebalance.uid)
+            raise click.ClickException(rebalance.status.get("message", ""))
+        return rebalance
+
+    async def _report_plan(self, rebalance: Rebalance) -> None:
+        leases = (await self.read_snapshot()).leases.values()
+        replica_bytes = await asyncio.to_thread(bytes_to_copy, leases) if rebalance.plan else {}
+        self.report("\n".join(_describe_plan(rebalance, replica_bytes)))
+
+    async def _follow_rebalance(self, rebalance: Rebalance) -> Rebalance:
+        """Print each change of a Rebalance's progress, and return the Rebalance when it has ended."""
+        last_line = ""
+        while True:
+            snapshot = await self.read_snapshot()
+            rebalance = _latest_version(rebalance, snapshot)
+            if rebalance.ended:
+                return rebalance
+            line = summary.rebalance_line(rebalance, snapshot.slices)
+            if line != last_line:
+                self.report(line)
+                last_line = line
+            await self._pause()
+
+    async def _create_rebalance(self, obj: Object) -> Rebalance:
+        """Create a Rebalance, replacing the previous one of the same name."""
         name = obj["metadata"]["name"]
 
-        async def attempt() -> str:
+        async def attempt() -> Rebalance:
             with contextlib.suppress(NotFound):
                 old = await self._store.get(REBALANCE, name)
                 previous = Rebalance.from_object(old)
@@ -556,89 +493,87 @@ class _Session:
                         "--cancel stops it"
                     )
                 await self._store.delete_if(REBALANCE, name, uid=previous.uid)
-            created = await self._store.create(REBALANCE, obj)
-            uid: str = created["metadata"]["uid"]
-            return uid
+            return Rebalance.from_object(await self._store.create(REBALANCE, obj))
 
         return await retry_on_conflict(attempt, changed=(AlreadyExists, Conflict, NotFound))
 
-    async def _wait_until(
-        self,
-        name: str,
-        uid: str,
-        reached: Callable[[Rebalance], bool],
-        show: Callable[[Rebalance, Snapshot], None] = lambda rebalance, snapshot: None,
-    ) -> tuple[Rebalance, Snapshot]:
-        """Poll until `reached` is true for the Rebalance, and return it with the last snapshot."""
+    async def _wait_until(self, rebalance: Rebalance, is_reached: Callable[[Rebalance], bool]) -> Rebalance:
         while True:
-            snapshot = await self.read_snapshot()
-            rebalance = next(
-                (
-                    rebalance
-                    for rebalance in snapshot.rebalances
-                    if rebalance.name == name and rebalance.uid == uid
-                ),
-                None,
-            )
-            if rebalance is None:
-                raise click.ClickException(
-                    f"Rebalance {name} was deleted; moves that have started will continue"
-                )
-            show(rebalance, snapshot)
-            if reached(rebalance):
-                return rebalance, snapshot
+            rebalance = _latest_version(rebalance, await self.read_snapshot())
+            if is_reached(rebalance):
+                return rebalance
             await self._pause()
 
-    async def cancel(self) -> None:
+    async def cancel_rebalance(self) -> None:
         """Cancel the active Rebalance, unless the controller created it to drain brokers."""
-        snapshot = await self.read_snapshot()
-        active = [rebalance for rebalance in snapshot.rebalances if summary.is_active(rebalance)]
-        chosen = next(
-            (
-                rebalance
-                for rebalance in active
-                if not (summary.is_automatic(rebalance) and rebalance.leaving)
-            ),
-            None,
-        )
-        if chosen is None:
-            raise click.ClickException(_explain_no_cancel(snapshot, active))
+        rebalance = _choose_rebalance_to_cancel(await self.read_snapshot())
         operations = [{"op": "add", "path": "/spec/mode", "value": RebalanceMode.CANCEL.value}]
-        await self._store.patch_if(REBALANCE, chosen.name, uid=chosen.uid, tests=[], operations=operations)
-        rebalance, _ = await self._wait_until(chosen.name, chosen.uid, lambda rebalance: rebalance.ended)
+        await self._store.patch_if(
+            REBALANCE, rebalance.name, uid=rebalance.uid, tests=[], operations=operations
+        )
+        rebalance = await self._wait_until(rebalance, lambda latest: latest.ended)
         self.report(rebalance.status.get("message", ""))
-        self._print(await self._store.get(REBALANCE, chosen.name))
+        self._print(await self._store.get(REBALANCE, rebalance.name))
 
 
-def _is_rejected(rebalance: Rebalance) -> bool:
-    return rebalance.status.get("phase") == "Refused"
+def _new_rebalance(cluster_name: str, mode: RebalanceMode, leaving: frozenset[int]) -> Object:
+    spec: dict[str, Any] = {"clusterRef": {"name": cluster_name}, "mode": mode.value}
+    if leaving:
+        spec["leavingBrokers"] = sorted(leaving)
+    suffix = "run" if mode is RebalanceMode.RUN else "dry-run"
+    return new_object(REBALANCE, f"{cluster_name}-{suffix}", spec)
 
 
-def _explain_no_cancel(snapshot: Snapshot, active: Sequence[Rebalance]) -> str:
-    """Explain why nothing can be cancelled, and what to do instead."""
+def _latest_version(rebalance: Rebalance, snapshot: Snapshot) -> Rebalance:
+    for candidate in snapshot.rebalances:
+        if candidate.uid == rebalance.uid:
+            return candidate
+    raise click.ClickException(
+        f"Rebalance {rebalance.name} was deleted; moves that have started will continue"
+    )
+
+
+def _choose_rebalance_to_cancel(snapshot: Snapshot) -> Rebalance:
+    """Return the Rebalance to cancel. Raises ClickException, with what to do instead, if there is none."""
+    active = snapshot.active_rebalances
     if not active:
-        return "no partitions are being moved that could be cancelled: strandline status"
-    emptied = active[0].leaving
-    what = f"{summary.brokers_text(emptied)} {'is' if len(emptied) == 1 else 'are'} being emptied"
-    return f"{what}; to cancel that: {snapshot.undo_commands}"
+        raise click.ClickException("no partitions are being moved that could be cancelled: strandline status")
+    for candidate in active:
+        if not (summary.is_automatic(candidate) and candidate.leaving):
+            return candidate
+    leaving = active[0].leaving
+    verb = "is" if len(leaving) == 1 else "are"
+    raise click.ClickException(
+        f"{summary.brokers_text(leaving)} {verb} being emptied; to cancel that: {snapshot.undo_commands}"
+    )
 
 
-def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:
-    """Return the table row of a move. `copied` has the bytes per new replica, for the partitions where that is known."""
-    new = len(set(move.after).difference(move.before))
-    count = copied.get((move.topic, move.partition))
-    to_copy = "0 B" if new == 0 else "?" if count is None else size(count * new)
+def _describe_plan(rebalance: Rebalance, replica_bytes: Mapping[Partition, int]) -> Iterator[str]:
+    """Yield the table of moves, the table of loads and the summary."""
+    if rebalance.plan:
+        yield format_table(MOVE_COLUMNS, [move_row(move, replica_bytes) for move in rebalance.plan])
+    if loads := rebalance.status.get("load"):
+        rows = [(str(load["broker"]), f"{load['before']} %", f"{load['after']} %") for load in loads]
+        yield format_table(LOAD_COLUMNS, rows)
+    yield summary.plan_line(rebalance)
+
+
+def move_row(move: Move, replica_bytes: Mapping[Partition, int]) -> summary.Row:
+    """Return the table row of a move. `replica_bytes` lacks the partitions whose size is unknown."""
+    new_replicas = set(move.after).difference(move.before)
+    bytes_each = replica_bytes.get((move.topic, move.partition)) if new_replicas else 0
+    to_copy = "?" if bytes_each is None else size(bytes_each * len(new_replicas))
     before, after = (",".join(map(str, ids)) for ids in (move.before, move.after))
     return f"{move.topic}-{move.partition}", before, after, to_copy, move.reason
 
 
-def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[tuple[str, int], int]:
+def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[Partition, int]:
     """Query the leaders for the bytes that a new replica of each partition must copy, excluding tiered data."""
     import json
     from urllib.request import ProxyHandler, build_opener
 
     opener = build_opener(ProxyHandler({}))
-    found: dict[tuple[str, int], int] = {}
+    replica_bytes: dict[Partition, int] = {}
     for lease in leases:
         endpoint = http_endpoint(lease, INTERNAL_LISTENER) if lease.held else None
         if endpoint is None:
@@ -648,10 +583,10 @@ def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[tuple[str, int], int]:
             with opener.open(
                 f"http://{host}:{endpoint.port}/v1/partitions", timeout=HTTP_TIMEOUT_S
             ) as response:
-                rows = json.load(response)["partitions"]
-            for row in rows:
-                if row["role"] == "leader":
-                    unprotected = row.get("tier", {}).get("unprotectedBytes", -1)
-                    count = unprotected if unprotected >= 0 else row["sizeBytes"]
-                    found[row["topic"], row["partition"]] = count
-    return found
+                replicas = json.load(response)["partitions"]
+            for replica in replicas:
+                if replica["role"] == "leader":
+                    unprotected = replica.get("tier", {}).get("unprotectedBytes", -1)
+                    byte_count = unprotected if unprotected >= 0 else replica["sizeBytes"]
+                    replica_bytes[replica["topic"], replica["partition"]] = byte_count
+    return replica_bytes

@@ -15,10 +15,11 @@ import pytest
 from click.testing import CliRunner, Result
 from tests.harness.cluster.support import partition, partition_set
 
-from strandline_cli.commands.scaling import Snapshot, move_row
+from strandline_cli.commands.scaling import move_row
 from strandline_cli.main import main
 from strandline_cli.store import summary
 from strandline_cli.store.layout import DataDir
+from strandline_cli.store.scale_progress import Snapshot
 from strandline_cluster.model import (
     CLUSTER,
     LABEL_CREATED_BY,

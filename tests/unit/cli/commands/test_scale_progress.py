@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from tests.harness.api.support import led, partition_set
 
-from strandline_cli.commands.scaling import Snapshot
+from strandline_cli.store.scale_progress import Snapshot
 from strandline_cluster.model import CLUSTER, BrokerLease, BrokerPhase, Cluster, new_object
 
 BLOCKED = "emptying broker 1: partitions of deleted topics left to move: 1; waiting for a leader of t-0"
