@@ -1,4 +1,9 @@
-"""`strandline acls`: lists, creates and deletes ACLs, with the options of rpk."""
+"""`strandline acls`: lists, creates and deletes ACLs, with the options of rpk.
+
+An ACL allows or denies a principal one operation on a resource. Its *pattern type* says whether the resource's name is
+literal or a prefix. All three commands parse their options into a `Selection`. `list` and `delete` use it as a filter, and
+`create` creates every combination of its values.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +12,9 @@ import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import astuple, dataclass, replace
+from itertools import product
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -51,14 +57,26 @@ _OPTIONS: Final = (
 )
 
 
+class Subject(NamedTuple):
+    """A principal, and whether its rule is `Allow` or `Deny`."""
+
+    permission: str
+    principal: str
+
+
+class Resource(NamedTuple):
+    """A resource, such as the `Topic` named `orders`."""
+
+    type: str
+    name: str
+
+
 @dataclass(frozen=True, slots=True)
 class Selection:
     """The values of the options. As a filter, an empty list matches everything."""
 
-    principals: list[tuple[str, str]]
-    """Pairs of permission and principal."""
-    resources: list[tuple[str, str]]
-    """Pairs of resource type and name."""
+    principals: list[Subject]
+    resources: list[Resource]
     operations: list[str]
     hosts: list[str]
 
@@ -67,29 +85,39 @@ class Selection:
         wildcards = pattern == "match"
         return (
             pattern in ("any", "match", acl.pattern_type.lower())
-            and _any(
+            and _any_or_empty(
                 acl.applies_to(*resource) if wildcards else resource == (acl.resource_type, acl.resource_name)
                 for resource in self.resources
             )
-            and _any(
+            and _any_or_empty(
                 permission == acl.permission and acl.principal in (name, "User:*" if wildcards else name)
                 for permission, name in self.principals
             )
-            and _any(
+            and _any_or_empty(
                 acl.affects(operation) if wildcards else acl.operation == operation
                 for operation in self.operations
             )
-            and _any(
+            and _any_or_empty(
                 normal_host(acl.host) in (normal_host(host), "*" if wildcards else None)
                 for host in self.hosts
             )
         )
 
 
-def _any(matches: Iterable[bool]) -> bool:
+@dataclass(frozen=True, slots=True)
+class _AccessState:
+    """Everything that grants or denies access to a cluster."""
+
+    acls: Sequence[Acl]
+    super_users: frozenset[str]
+    is_known_to_authorize: bool
+    """Whether a stored Cluster enables authorization. Kafka's protocol reports neither this nor the super users."""
+
+
+def _any_or_empty(matches: Iterable[bool]) -> bool:
     """Return whether a filter has a matching value, or has no values."""
-    found = list(matches)
-    return not found or any(found)
+    results = list(matches)
+    return not results or any(results)
 
 
 def principal(text: str) -> str:
@@ -110,7 +138,10 @@ def _operation(text: str) -> str:
 
 def _split(values: Iterable[str]) -> list[str]:
     """Split comma-separated lists. The subject of a certificate contains commas, and stays whole."""
-    return [part.strip() for text in values for part in ([text] if "=" in text else text.split(","))]
+    parts = []
+    for text in values:
+        parts += [text] if "=" in text else text.split(",")
+    return [part.strip() for part in parts]
 
 
 def _selection_options(command: Command) -> Command:
@@ -118,16 +149,15 @@ def _selection_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def run(*args: Any, cluster: bool, principal_: Sequence[str] = (), **options: Any) -> Any:
-        principals = [
-            (permission, principal(name))
-            for permission in ("Allow", "Deny")
-            for name in _split([*options.pop(f"{permission.lower()}_principal"), *principal_])
-        ]
+        principals = []
+        for permission in ("Allow", "Deny"):
+            names = _split([*options.pop(f"{permission.lower()}_principal"), *principal_])
+            principals += [Subject(permission, principal(name)) for name in names]
         resources = [
-            *(("Topic", name) for name in _split(options.pop("topic"))),
-            *(("Group", name) for name in options.pop("group")),
-            *(("TransactionalId", name) for name in options.pop("transactional_id")),
-            *([("Cluster", CLUSTER_NAME)] if cluster else []),
+            *(Resource("Topic", name) for name in _split(options.pop("topic"))),
+            *(Resource("Group", name) for name in options.pop("group")),
+            *(Resource("TransactionalId", name) for name in options.pop("transactional_id")),
+            *([Resource("Cluster", CLUSTER_NAME)] if cluster else []),
         ]
         operations = [_operation(name) for name in _split(options.pop("operation"))]
         hosts = _split(options.pop("host"))
@@ -187,36 +217,19 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
 
     For the cluster of a data directory, this also names the super users, which Kafka's protocol does not report.
     """
+    state = _read_access_state(target)
+    _print_listing(
+        _select(state, selection, pattern), output, if_empty=_explain_no_match(state, selection, pattern)
+    )
+
+
+def _read_access_state(target: Target) -> _AccessState:
     all_acls = list_acls(target.admin())
-    found = [acl for acl in all_acls if selection.matches(acl, pattern)]
-    items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in found]
-    super_users = None if target.server else asyncio.run(_stored_super_users(target.existing_data_dir))
-    named = {name for _, name in selection.principals}
-    shown = sorted(user for user in super_users or () if not named or user in named)
-    listing = {"items": items} if super_users is None else {"items": items, "superUsers": shown}
-    if print_object(output, listing, (f"acl/{':'.join(astuple(acl))}" for acl in found)):
-        return
-    if found:
-        _print(found)
-    elif all_acls:
-        click.echo("no ACL matches; list all with: strandline acls", err=True)
-        if (
-            selection.resources
-            and pattern == "match"
-            and not (selection.principals or selection.operations or selection.hosts)
-        ):
-            click.echo(
-                "without an ACL, only super users have access, unless allowEveryoneIfNoAclFound is set",
-                err=True,
-            )
-    elif super_users is not None:
-        click.echo("no ACLs; only super users have access, unless allowEveryoneIfNoAclFound is set", err=True)
-    else:
-        click.echo("no ACLs; if authorization is off, every client may do everything", err=True)
-    if shown:
-        click.echo(
-            f"super users, who may do everything regardless of ACLs: {printable(', '.join(shown))}", err=True
-        )
+    if not target.server:
+        super_users = asyncio.run(_stored_super_users(target.existing_data_dir))
+        if super_users is not None:
+            return _AccessState(all_acls, super_users, is_known_to_authorize=True)
+    return _AccessState(all_acls, frozenset(), is_known_to_authorize=False)
 
 
 async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:
@@ -230,6 +243,47 @@ async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:
     return None if authorization is None else authorization.super_users
 
 
+def _select(state: _AccessState, selection: Selection, pattern: str) -> _AccessState:
+    """Return the ACLs and super users that the options select."""
+    principals = {subject.principal for subject in selection.principals}
+    return replace(
+        state,
+        acls=[acl for acl in state.acls if selection.matches(acl, pattern)],
+        super_users=state.super_users & principals if principals else state.super_users,
+    )
+
+
+def _explain_no_match(state: _AccessState, selection: Selection, pattern: str) -> str:
+    """Return what an empty listing means for the clients' access."""
+    default_access = "only super users have access, unless allowEveryoneIfNoAclFound is set"
+    if not state.acls and state.is_known_to_authorize:
+        return f"no ACLs; {default_access}"
+    if not state.acls:
+        return "no ACLs; if authorization is off, every client may do everything"
+    explanation = "no ACL matches; list all with: strandline acls"
+    has_other_filters = selection.principals or selection.operations or selection.hosts
+    if selection.resources and pattern == "match" and not has_other_filters:
+        explanation += f"\nwithout an ACL, {default_access}"
+    return explanation
+
+
+def _print_listing(state: _AccessState, output: str, *, if_empty: str) -> None:
+    super_users = sorted(state.super_users)
+    items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in state.acls]
+    document = (
+        {"items": items, "superUsers": super_users} if state.is_known_to_authorize else {"items": items}
+    )
+    if print_object(output, document, (f"acl/{':'.join(astuple(acl))}" for acl in state.acls)):
+        return
+    if state.acls:
+        _print_acls(state.acls)
+    else:
+        click.echo(if_empty, err=True)
+    if super_users:
+        names = printable(", ".join(super_users))
+        click.echo(f"super users, who may do everything regardless of ACLs: {names}", err=True)
+
+
 @acls.command()
 @_selection_options
 @_pattern_option(_PATTERNS, "literal", "prefixed matches all names that start with the given name.")
@@ -240,11 +294,11 @@ def create(selection: Selection, pattern: str, target: Target) -> None:
 
     For example: strandline acls create --allow-principal alice --operation read --topic orders --group billing
     """
-    wanted = combinations(selection, pattern)
+    new_acls = combinations(selection, pattern)
     admin = target.admin()
-    if denied := sorted({acl.principal for acl in wanted if acl.permission == "Deny"}):
+    if denied := _principals_with("Deny", new_acls):
         warn(f"Deny overrides every Allow rule, so this takes access from {', '.join(denied)} immediately")
-    _report(wanted, create_acls(admin, wanted), "created")
+    _report(new_acls, create_acls(admin, new_acls), "created")
 
 
 def combinations(selection: Selection, pattern: str) -> list[Acl]:
@@ -256,34 +310,45 @@ def combinations(selection: Selection, pattern: str) -> list[Acl]:
     ):
         if not given:
             raise click.UsageError(f"an ACL needs {options}")
-    pairs = []
-    for kind, name in selection.resources:
-        if (name == "*" and pattern == "prefixed") or (kind == "Topic" and name != "*" and "*" in name):
-            raise click.UsageError(
-                f"{name} would match nothing: use * alone for all names, or a prefix without * and "
-                "--resource-pattern-type prefixed"
+    new_acls = set()
+    for resource in selection.resources:
+        _check_wildcard(resource, pattern)
+        operations = _applicable_operations(resource, selection.operations)
+        for subject, operation, host in product(selection.principals, operations, selection.hosts or ["*"]):
+            acl = Acl(
+                principal=subject.principal,
+                resource_type=resource.type,
+                resource_name=resource.name,
+                pattern_type="Literal" if resource.type == "Cluster" else pattern.title(),
+                operation=operation,
+                permission=subject.permission,
+                host=host,
             )
-        known = sorted(allowed.text for allowed in (*OPERATIONS[ResourceType.parse(kind)], Operation.ALL))
-        if set(known).isdisjoint(selection.operations):
-            raise click.UsageError(f"the operations of a {kind} are {', '.join(known)}; name one of them")
-        pairs += [(kind, name, operation) for operation in selection.operations if operation in known]
-    if unused := set(selection.operations).difference(operation for _, _, operation in pairs):
+            new_acls.add(acl)
+    if unused := set(selection.operations) - {acl.operation for acl in new_acls}:
         raise click.UsageError(f"none of these resources has the operation {min(unused)}")
-    return sorted(
-        {
-            Acl(
-                principal_name,
-                kind,
-                name,
-                "Literal" if kind == "Cluster" else pattern.title(),
-                operation,
-                permission,
-                host,
-            )
-            for permission, principal_name in selection.principals
-            for kind, name, operation in pairs
-            for host in selection.hosts or ["*"]
-        }
+    return sorted(new_acls)
+
+
+def _check_wildcard(resource: Resource, pattern: str) -> None:
+    """Raise UsageError for a `*` that Kafka would treat as an ordinary character."""
+    is_star_prefix = resource.name == "*" and pattern == "prefixed"
+    is_topic_glob = resource.type == "Topic" and resource.name != "*" and "*" in resource.name
+    if is_star_prefix or is_topic_glob:
+        raise click.UsageError(
+            f"{resource.name} would match nothing: use * alone for all names, or a prefix without * and "
+            "--resource-pattern-type prefixed"
+        )
+
+
+def _applicable_operations(resource: Resource, requested: Iterable[str]) -> set[str]:
+    """Return the requested operations that the resource's type has. Raises UsageError if it has none of them."""
+    operations = (*OPERATIONS[ResourceType.parse(resource.type)], Operation.ALL)
+    supported = sorted(operation.text for operation in operations)
+    if applicable := set(requested).intersection(supported):
+        return applicable
+    raise click.UsageError(
+        f"the operations of a {resource.type} are {', '.join(supported)}; name one of them"
     )
 
 
@@ -307,33 +372,35 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
             selection, operations=selection.operations or ["All"], hosts=selection.hosts or ["*"]
         )
     pattern = pattern or ("literal" if selection.resources else "any")
-    found = [acl for acl in list_acls(target.admin()) if selection.matches(acl, pattern)]
-    if not found:
+    matching_acls = [acl for acl in list_acls(target.admin()) if selection.matches(acl, pattern)]
+    if not matching_acls:
         raise click.ClickException(
             "no ACL matches; list them with: strandline acls, and select a prefix with --resource-pattern-type prefixed"
         )
     if dry_run:
-        _print(found)
+        _print_acls(matching_acls)
         return
-    for permission, effect in (
-        ("Allow", "{} will lose the access that these ACLs allow"),
-        ("Deny", "{} may gain the access that these ACLs deny"),
-    ):
-        if affected := sorted({acl.principal for acl in found if acl.permission == permission}):
-            warn(effect.format(", ".join(affected)))
-    confirm("Delete these ACLs?", yes=yes, preview=lambda: _print(found))
+    if allowed := _principals_with("Allow", matching_acls):
+        warn(f"{', '.join(allowed)} will lose the access that these ACLs allow")
+    if denied := _principals_with("Deny", matching_acls):
+        warn(f"{', '.join(denied)} may gain the access that these ACLs deny")
+    confirm("Delete these ACLs?", yes=yes, preview=lambda: _print_acls(matching_acls))
     with protocol_admin.connect(target) as admin:
-        _report(found, delete_acls(admin, found), "deleted")
+        _report(matching_acls, delete_acls(admin, matching_acls), "deleted")
 
 
-def _report(wanted: Sequence[Acl], failures: dict[Acl, str], done: str) -> None:
+def _principals_with(permission: str, rules: Iterable[Acl]) -> list[str]:
+    return sorted({acl.principal for acl in rules if acl.permission == permission})
+
+
+def _report(requested: Sequence[Acl], failures: dict[Acl, str], outcome: str) -> None:
     """Print the ACLs that were changed. Raises ClickException for the others."""
-    if changed := [acl for acl in wanted if acl not in failures]:
-        print_table((*_COLUMNS, "RESULT"), [(*astuple(acl), done) for acl in changed])
+    if changed := [acl for acl in requested if acl not in failures]:
+        print_table((*_COLUMNS, "RESULT"), [(*astuple(acl), outcome) for acl in changed])
     if failures:
-        count = f"{len(failures)} of {len(wanted)} ACLs" if len(wanted) > 1 else "ACL"
-        raise click.ClickException(f"{count} not {done}: " + "\n".join(dict.fromkeys(failures.values())))
+        count = f"{len(failures)} of {len(requested)} ACLs" if len(requested) > 1 else "ACL"
+        raise click.ClickException(f"{count} not {outcome}: " + "\n".join(dict.fromkeys(failures.values())))
 
 
-def _print(found: Iterable[Acl]) -> None:
-    print_table(_COLUMNS, map(astuple, found))
+def _print_acls(rules: Iterable[Acl]) -> None:
+    print_table(_COLUMNS, map(astuple, rules))

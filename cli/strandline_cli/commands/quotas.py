@@ -1,4 +1,9 @@
-"""`strandline quotas`: lists, sets and deletes client quotas."""
+"""`strandline quotas`: lists, sets and deletes client quotas.
+
+A quota's *entity* names the clients that it applies to: a user, a client id, both, or an address. In place of a name, an
+entity can have the *default*, which stands for each name without a quota of its own. A quota's *limits* are numbers under
+Kafka's *keys*, such as `producer_byte_rate`.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +11,12 @@ import functools
 import math
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 
 from strandline_cli.client.admin import protocol_admin
-from strandline_cli.client.admin.quotas import Entity, alter_quota, list_quotas
+from strandline_cli.client.admin.quotas import Entity, Quota, alter_quota, list_quotas
 from strandline_cli.client.connection import Target, cluster_options
 from strandline_cli.client.denials import needs
 from strandline_cli.commands.words import Commands
@@ -19,11 +24,18 @@ from strandline_cli.output import WIDE, output_option, print_object, print_table
 from strandline_cluster.validation.quantity import size
 
 Command = Callable[..., Any]
-_TYPES: Final = ("user", "client-id", "ip")
+_ENTITY_TYPES: Final = ("user", "client-id", "ip")
 _KEYS: Final = (
     *("producer_byte_rate", "consumer_byte_rate", "request_percentage"),
     *("controller_mutation_rate", "connection_creation_rate"),
 )
+
+
+class Limit(NamedTuple):
+    """One limit of a quota, in Kafka's unit for its key."""
+
+    key: str
+    value: float
 
 
 def _entity_options(command: Command) -> Command:
@@ -32,7 +44,7 @@ def _entity_options(command: Command) -> Command:
     @functools.wraps(command)
     def run(*args: Any, defaults: Sequence[str], **options: Any) -> Any:
         entity: dict[str, str | None] = {}
-        for kind in _TYPES:
+        for kind in _ENTITY_TYPES:
             name = options.pop(kind.replace("-", "_"))
             if name is not None and kind == "user":
                 name = re.sub(r"(?i)^user:\s*", "", name.strip())
@@ -49,7 +61,7 @@ def _entity_options(command: Command) -> Command:
             "--default",
             "defaults",
             multiple=True,
-            type=click.Choice(_TYPES, case_sensitive=False),
+            type=click.Choice(_ENTITY_TYPES, case_sensitive=False),
             help="Each user, client id or address that has no quota of its own. Repeatable.",
         ),
         click.option("--ip", metavar="ADDRESS", help="Client address. Only Apache Kafka has such quotas."),
@@ -68,7 +80,7 @@ def parse_key(text: str) -> str:
     raise click.UsageError(f"there is no quota {text!r}; the quotas are {', '.join(_KEYS)}")
 
 
-def parse_limit(assignment: str) -> tuple[str, float]:
+def parse_limit(assignment: str) -> Limit:
     """Parse a limit such as `producer_byte_rate=1MiB/s` or `request_percentage=25%`. Raises UsageError."""
     from strandline_cluster.topic_config import Unit, parse_whole_number
 
@@ -94,20 +106,27 @@ def parse_limit(assignment: str) -> tuple[str, float]:
         raise click.UsageError(
             f"{assignment}: a limit must be above 0; to remove it: strandline quotas delete"
         )
-    return key, value
+    return Limit(key, value)
 
 
-def _name(entity: Entity) -> str:
-    return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity.items())
+def _parse_limits(arguments: Sequence[str]) -> dict[str, float]:
+    limits = {}
+    for argument in arguments:
+        # Only a comma before a key separates two limits. Any other comma belongs to a number.
+        for assignment in re.split(r",(?=\s*[A-Za-z])", argument):
+            limit = parse_limit(assignment)
+            limits[limit.key] = limit.value
+    return limits
 
 
-def _limit(key: str, value: float, *, exact: bool = False) -> str:
-    if key.endswith("byte_rate") and not exact:
-        return f"{size(int(value))}/s"
-    return f"{value:.15g}{'%' if key == 'request_percentage' and not exact else ''}"
+def _parse_keys(arguments: Sequence[str]) -> list[str]:
+    keys: list[str] = []
+    for argument in arguments:
+        keys += map(parse_key, argument.split(","))
+    return keys
 
 
-def _require(entity: Entity) -> None:
+def _require_entity(entity: Entity) -> None:
     if not entity:
         raise click.UsageError("name the clients with --user NAME, --client-id NAME or --default user")
 
@@ -128,21 +147,8 @@ def quotas() -> None:
 def list_(entity: Entity, output: str, target: Target) -> None:
     """List all quotas, or those of a user or client id. -o wide shows exact numbers."""
     with protocol_admin.connect(target) as admin:
-        found = list_quotas(admin, entity)
-    items = [{"entity": quota.entity, "limits": quota.limits} for quota in found]
-    if print_object(output, {"items": items}, (f"quota/{_name(quota.entity)}" for quota in found)):
-        return
-    rows = [
-        (_name(quota.entity), key, _limit(key, value, exact=output == WIDE))
-        for quota in found
-        for key, value in quota.limits.items()
-    ]
-    if rows:
-        print_table(("ENTITY", "QUOTA", "LIMIT"), rows)
-    else:
-        click.echo(
-            "no quotas; set one with: strandline quotas alter --user NAME producer_byte_rate=1MiB", err=True
-        )
+        matching_quotas = list_quotas(admin, entity)
+    _print_quotas(matching_quotas, output)
 
 
 @quotas.command()
@@ -156,14 +162,11 @@ def alter(assignments: Sequence[str], entity: Entity, target: Target) -> None:
     The quotas are producer_byte_rate and consumer_byte_rate (such as 1MiB), request_percentage and
     controller_mutation_rate.
     """
-    _require(entity)
-    limits = dict(
-        parse_limit(assignment) for text in assignments for assignment in re.split(r",(?=\s*[A-Za-z])", text)
-    )
+    _require_entity(entity)
+    limits = _parse_limits(assignments)
     with protocol_admin.connect(target) as admin:
         alter_quota(admin, entity, limits)
-    shown = ", ".join(f"{key} {_limit(key, value)}" for key, value in limits.items())
-    click.echo(f"quota/{printable(_name(entity))} configured: {shown}")
+    _print_change(Quota(entity, limits), "configured")
 
 
 @quotas.command()
@@ -173,22 +176,67 @@ def alter(assignments: Sequence[str], entity: Entity, target: Target) -> None:
 @needs(cluster="AlterConfigs")
 def delete(names: Sequence[str], entity: Entity, target: Target) -> None:
     """Delete the named limits of a user or client id, or all its limits."""
-    _require(entity)
-    keys = [parse_key(name) for text in names for name in text.split(",")]
+    _require_entity(entity)
+    keys = _parse_keys(names)
     with protocol_admin.connect(target) as admin:
-        current = {
-            key: value
-            for quota in list_quotas(admin, entity, exact=True)
-            for key, value in quota.limits.items()
-        }
-        missing = [key for key in keys if key not in current]
-        if missing or not current:
-            raise click.ClickException(
-                f"{_name(entity)} has no {missing[0] if missing else 'quota'}; list them with: strandline quotas"
-            )
+        to_delete = _select_limits(_read_quota(admin, entity), keys)
         warn(
             "a less specific quota applies afterwards, if there is one; otherwise these clients are not limited"
         )
-        alter_quota(admin, entity, dict.fromkeys(keys or current))
-    shown = ", ".join(f"{key} {_limit(key, current[key])}" for key in keys or current)
-    click.echo(f"quota/{printable(_name(entity))} deleted: {shown}")
+        alter_quota(admin, entity, dict.fromkeys(to_delete.limits))  # A key without a value is deleted.
+    _print_change(to_delete, "deleted")
+
+
+def _read_quota(admin: protocol_admin.ProtocolAdmin, entity: Entity) -> Quota:
+    """Return the quota of exactly this entity. Its limits may be empty."""
+    limits: dict[str, float] = {}
+    for quota in list_quotas(admin, entity, exact=True):
+        limits.update(quota.limits)
+    return Quota(entity, limits)
+
+
+def _select_limits(quota: Quota, keys: Sequence[str]) -> Quota:
+    """Return the part of a quota with these keys, or without keys the whole. Raises ClickException if it is not set."""
+    unset_keys = [key for key in keys if key not in quota.limits]
+    if unset_keys or not quota.limits:
+        missing = unset_keys[0] if unset_keys else "quota"
+        raise click.ClickException(
+            f"{_entity_name(quota.entity)} has no {missing}; list them with: strandline quotas"
+        )
+    return Quota(quota.entity, {key: quota.limits[key] for key in keys or quota.limits})
+
+
+# -- output ------------------------------------------------------------------------------------------------------------
+
+
+def _print_quotas(matching_quotas: Sequence[Quota], output: str) -> None:
+    items = [{"entity": quota.entity, "limits": quota.limits} for quota in matching_quotas]
+    names = [f"quota/{_entity_name(quota.entity)}" for quota in matching_quotas]
+    if print_object(output, {"items": items}, names):
+        return
+    rows = []
+    for quota in matching_quotas:
+        for key, value in quota.limits.items():
+            limit_text = f"{value:.15g}" if output == WIDE else _with_unit(key, value)
+            rows.append((_entity_name(quota.entity), key, limit_text))
+    if rows:
+        print_table(("ENTITY", "QUOTA", "LIMIT"), rows)
+    else:
+        click.echo(
+            "no quotas; set one with: strandline quotas alter --user NAME producer_byte_rate=1MiB", err=True
+        )
+
+
+def _print_change(quota: Quota, outcome: str) -> None:
+    limits = ", ".join(f"{key} {_with_unit(key, value)}" for key, value in quota.limits.items())
+    click.echo(f"quota/{printable(_entity_name(quota.entity))} {outcome}: {limits}")
+
+
+def _with_unit(key: str, value: float) -> str:
+    if key.endswith("byte_rate"):
+        return f"{size(int(value))}/s"
+    return f"{value:.15g}%" if key == "request_percentage" else f"{value:.15g}"
+
+
+def _entity_name(entity: Entity) -> str:
+    return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity.items())

@@ -1,5 +1,8 @@
 """`strandline users`: manages SCRAM users in a `strandline dev` cluster, in a users file, or through Kafka's API.
 
+Each of these three places is a `_UserStore`, so a command chooses the store once and then treats them alike. A user has
+one *credential*, a salted hash of the password, for each SCRAM mechanism.
+
 Passwords come from a prompt or standard input, because other users of the machine can see command-line arguments. Only
 salted SCRAM credentials are stored. Running brokers reload changes automatically.
 """
@@ -14,8 +17,9 @@ import os
 import shlex
 import sys
 import tempfile
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
@@ -55,17 +59,50 @@ from strandline_cluster.yaml_text import TextError, decode
 from strandline_tiered.file_sync import sync_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_INPUT_BYTES = 1 << 16
 _REMOVAL = "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
 
-_file = click.option(
+_file_option = click.option(
     "--file",
     "file",
     type=click.Path(dir_okay=False, path_type=Path),
     help="Users file (the brokers' sasl_users_file), in YAML or, if named *.json, JSON.  [default: the cluster's users]",
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _NewPassword:
+    """A password, and how to derive credentials from it."""
+
+    text: str = field(repr=False)
+    mechanisms: Sequence[ScramMechanism]
+    iterations: int
+
+    def derive_credentials(self) -> dict[str, object]:
+        """Return the credentials in their stored form, by mechanism. Each gets a new salt."""
+        rng = system_random()
+        credentials: dict[str, object] = {}
+        for mechanism in self.mechanisms:
+            salt = rng.randbytes(SALT_BYTES)
+            credentials[str(mechanism)] = derive(mechanism, self.text, salt, self.iterations).to_mapping()
+        return credentials
+
+
+class _UserStore(Protocol):
+    """A place that holds users. Its methods warn about the consequences of a change, and raise ClickException."""
+
+    def mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        """Return the mechanisms for which each user has a credential."""
+
+    def set_password(self, name: str, password: _NewPassword) -> bool:
+        """Replace all credentials of a user, and return whether the user existed."""
+
+    def remove(self, name: str) -> None:
+        """Remove a user, which must exist."""
 
 
 class _Mechanism(click.Choice[str]):
@@ -85,14 +122,22 @@ def users() -> None:
     """
 
 
+def _choose_store(target: Target, file: Path | None) -> _UserStore:
+    if _uses_api(target, file):
+        return _KafkaUsers(target)
+    return _DevUsers(target.data_dir) if file is None else _FileUsers(file)
+
+
 def _uses_api(target: Target, file: Path | None) -> bool:
     """Return whether to use Kafka's API. A data directory takes precedence over the environment. Raises UsageError."""
     source = click.get_current_context().get_parameter_source
-    typed = any(source(name) is click.core.ParameterSource.COMMANDLINE for name in ("server", "properties"))
-    if typed and file is not None:
+    names_server = any(
+        source(name) is click.core.ParameterSource.COMMANDLINE for name in ("server", "properties")
+    )
+    if names_server and file is not None:
         raise click.UsageError("--file cannot be combined with --server or --properties")
-    if typed or file is not None or not target.server:
-        return typed
+    if names_server or file is not None or not target.server:
+        return names_server
     if DataDir(target.data_dir).store_file.exists():
         warn(f"using the cluster of {target.data_dir}; for the other one, add --server {target.server}")
         return False
@@ -101,7 +146,7 @@ def _uses_api(target: Target, file: Path | None) -> bool:
 
 @users.command()
 @click.argument("name")
-@_file
+@_file_option
 @click.option(
     "--password-stdin",
     is_flag=True,
@@ -132,149 +177,45 @@ def add(
     target: Target,
 ) -> None:
     """Add a user, or change a user's password."""
-    uses_api = _uses_api(target, file)
-    document = _read(file) if file is not None else {"users": {}}
+    store = _choose_store(target, file)
     try:
         check_new_name(name)
         password = check_password(_read_password(password_stdin))
     except ValueError as error:
         raise click.ClickException(str(error)) from None
-    wanted = [ScramMechanism(mechanism) for mechanism in mechanisms or ScramMechanism]
-    if uses_api:
-        _add_remote(target, name, password, wanted, iterations)
-        return
-    rng = system_random()
-    credentials = {
-        str(mechanism): derive(mechanism, password, rng.randbytes(SALT_BYTES), iterations).to_mapping()
-        for mechanism in wanted
-    }
-    if file is None:
-        existed = asyncio.run(_change_cluster(target.data_dir, name, credentials))
-        click.echo(f"{'changed' if existed else 'added'} {name} ({', '.join(wanted)})")
-        return
-    existed = name in document["users"]
-    document["users"][name] = credentials
-    if secret_of(document) is None:
-        document["salt_secret"] = base64.b64encode(rng.randbytes(SECRET_BYTES)).decode()
-    _write(file, document)
-    click.echo(f"{'changed' if existed else 'added'} {name} ({', '.join(wanted)}) in {file}")
-
-
-def _add_remote(
-    target: Target, name: str, password: str, wanted: Sequence[ScramMechanism], iterations: int
-) -> None:
-    with protocol_admin.connect(target) as admin:
-        before = remote.list_users(admin).get(name, [])
-        for mechanism in wanted:
-            remote.set_password(admin, name, password, mechanism.value, iterations)
-        # Otherwise the previous password would stay valid with another mechanism.
-        remote.delete_credentials(admin, name, [stored for stored in before if stored not in wanted])
-    if before:
-        warn(f"the previous password of {name} stops working")
-    click.echo(f"{'changed' if before else 'added'} {name} ({', '.join(wanted)})")
+    scram_mechanisms = [ScramMechanism(mechanism) for mechanism in mechanisms or ScramMechanism]
+    existed = store.set_password(name, _NewPassword(password, scram_mechanisms, iterations))
+    location = f" in {file}" if file else ""
+    click.echo(f"{'changed' if existed else 'added'} {name} ({', '.join(scram_mechanisms)}){location}")
 
 
 @users.command()
 @click.argument("name")
-@_file
+@_file_option
 @cluster_options
 @needs(cluster="Alter")
 def remove(name: str, file: Path | None, target: Target) -> None:
     """Remove a user. Strandline's brokers close the user's connections within seconds."""
-    if _uses_api(target, file):
-        with protocol_admin.connect(target) as admin:
-            known = remote.list_users(admin)
-            mechanisms = known.get(name)
-            if not mechanisms:
-                raise _no_user(name, known)
-            remote.delete_credentials(admin, name, mechanisms)
-        warn(_REMOVAL.format(name=name))
-        click.echo(f"removed {name}")
-        return
-    if file is None:
-        if not asyncio.run(_change_cluster(target.data_dir, name, None)):
-            raise _no_user(name, asyncio.run(_read_cluster(target.data_dir)))
-        click.echo(f"removed {name}")
-        return
-    document = _read(file)
-    if document["users"].pop(name, None) is None:
-        raise _no_user(name, document["users"], file)
-    _write(file, document)
-    warn(_REMOVAL.format(name=name))
-    click.echo(f"removed {name} from {file}")
-
-
-def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
-    from strandline_cluster.validation.schema import did_you_mean
-
-    location, option = (f" in {file}", f" --file {shlex.quote(str(file))}") if file else ("", "")
-    return click.ClickException(
-        f"there is no user {name!r}{location}{did_you_mean(name, known)}; list them with: strandline users{option}"
-    )
+    _choose_store(target, file).remove(name)
+    click.echo(f"removed {name} from {file}" if file else f"removed {name}")
 
 
 @users.command("list")
-@_file
+@_file_option
 @output_option
 @cluster_options
 def list_(file: Path | None, output: str, target: Target) -> None:
     """List the users and their mechanisms."""
-    known: dict[str, Any]
-    if _uses_api(target, file):
-        with protocol_admin.connect(target) as admin:
-            known = remote.list_users(admin)
-    else:
-        known = _read(file)["users"] if file is not None else asyncio.run(_read_cluster(target.data_dir))
-    found = {name: sorted(entry) for name, entry in sorted(known.items())}
-    items = [{"name": name, "mechanisms": mechanisms} for name, mechanisms in found.items()]
-    if not print_object(output, {"items": items}, (f"user/{name}" for name in found)):
-        for name, mechanisms in found.items():
-            click.echo(f"{printable(name)}\t{', '.join(mechanisms)}")
+    _print_users(_choose_store(target, file).mechanisms_by_user(), output)
 
 
-async def _read_cluster(data_dir: Path) -> dict[str, Any]:
-    """Return the credentials of the cluster's users by name."""
-    async with open_store(data_dir) as store:
-        data = await read_credentials(store, await store.cluster_name(CLUSTER_NAME))
-        return {entry.name: entry.credentials for entry in entries_of(data).values()}
-
-
-async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any] | None) -> bool:
-    """Set a user's credentials, or remove the user if `credentials` is None. Returns whether the user existed.
-
-    A User object can be deleted here, but its password cannot be changed, because the controller generates it.
-    """
-    from strandline_cli.store.apply_plan import manifest_warning
-
-    async with open_store(data_dir) as store:
-        cluster = await store.cluster_name(CLUSTER_NAME)
-        declared = [User.from_object(obj) for obj in (await store.list(USER))[0]]
-        for user in declared:
-            if user.username == name and credentials is None:
-                click.echo(
-                    f"warning: deleting user/{user.name} also deletes its ACLs, including Deny rules",
-                    err=True,
-                )
-                if warning := manifest_warning(user.name, user.meta.annotations):
-                    warn(warning)
-                await store.delete_if(USER, user.name, uid=user.uid)
-                # A password from `users add` or a Kafka client must not outlive the User.
-                await change_credentials(store, cluster, lambda _: {client_key(name): None})
-                return True
-            if user.username == name:
-                raise click.ClickException(
-                    f"user/{user.name} declares this user: its password is generated and cannot be set here"
-                )
-        key = client_key(name)
-        existed = key in entries_of(await read_credentials(store, cluster))
-        if existed and credentials is None:
-            warn(_REMOVAL.format(name=name))
-        entry = UserEntry(name, credentials) if credentials is not None else None
-        try:
-            await change_credentials(store, cluster, lambda _: {key: entry})
-        except TooManyUsersError as error:
-            raise click.ClickException(str(error)) from None
-        return existed
+def _print_users(mechanisms_by_user: Mapping[str, Iterable[str]], output: str) -> None:
+    names = sorted(mechanisms_by_user)
+    items = [{"name": name, "mechanisms": sorted(mechanisms_by_user[name])} for name in names]
+    if print_object(output, {"items": items}, (f"user/{name}" for name in names)):
+        return
+    for name in names:
+        click.echo(f"{printable(name)}\t{', '.join(sorted(mechanisms_by_user[name]))}")
 
 
 def _read_password(password_stdin: bool) -> str:
@@ -288,7 +229,145 @@ def _read_password(password_stdin: bool) -> str:
     return password
 
 
-def _read(file: Path) -> dict[str, Any]:
+def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
+    from strandline_cluster.validation.schema import did_you_mean
+
+    location, option = (f" in {file}", f" --file {shlex.quote(str(file))}") if file else ("", "")
+    return click.ClickException(
+        f"there is no user {name!r}{location}{did_you_mean(name, known)}; list them with: strandline users{option}"
+    )
+
+
+class _KafkaUsers:
+    """The users of any cluster, through Kafka's API."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+
+    def mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        with protocol_admin.connect(self._target) as admin:
+            return remote.list_users(admin)
+
+    def set_password(self, name: str, password: _NewPassword) -> bool:
+        with protocol_admin.connect(self._target) as admin:
+            old_mechanisms = remote.list_users(admin).get(name, [])
+            for mechanism in password.mechanisms:
+                remote.set_password(admin, name, password.text, mechanism.value, password.iterations)
+            # The previous password must not stay valid with another mechanism.
+            outdated = [mechanism for mechanism in old_mechanisms if mechanism not in password.mechanisms]
+            remote.delete_credentials(admin, name, outdated)
+        if old_mechanisms:
+            warn(f"the previous password of {name} stops working")
+        return bool(old_mechanisms)
+
+    def remove(self, name: str) -> None:
+        with protocol_admin.connect(self._target) as admin:
+            mechanisms_by_user = remote.list_users(admin)
+            if not mechanisms_by_user.get(name):
+                raise _no_user(name, mechanisms_by_user)
+            remote.delete_credentials(admin, name, mechanisms_by_user[name])
+        warn(_REMOVAL.format(name=name))
+
+
+class _DevUsers:
+    """The users in the data directory of `strandline dev`.
+
+    A user that a User object declares can be removed here, but the controller manages its password.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+
+    def mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        return asyncio.run(self._mechanisms_by_user())
+
+    def set_password(self, name: str, password: _NewPassword) -> bool:
+        return asyncio.run(self._set_entry(UserEntry(name, password.derive_credentials())))
+
+    def remove(self, name: str) -> None:
+        asyncio.run(self._remove(name))
+
+    async def _mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        async with open_store(self._data_dir) as store:
+            entries = await _read_entries(store)
+        return {entry.name: entry.credentials.keys() for entry in entries.values()}
+
+    async def _set_entry(self, entry: UserEntry) -> bool:
+        async with open_store(self._data_dir) as store:
+            if user := await _find_user_object(store, entry.name):
+                raise click.ClickException(
+                    f"user/{user.name} declares this user: its password is generated and cannot be set here"
+                )
+            existed = client_key(entry.name) in await _read_entries(store)
+            await _write_entry(store, entry.name, entry)
+        return existed
+
+    async def _remove(self, name: str) -> None:
+        async with open_store(self._data_dir) as store:
+            entries = await _read_entries(store)
+            if user := await _find_user_object(store, name):
+                _warn_about_deleting(user)
+                await store.delete_if(USER, user.name, uid=user.uid)
+            elif client_key(name) in entries:
+                warn(_REMOVAL.format(name=name))
+            # A password from `users add` or a Kafka client must not outlive the User. An unreadable entry is removed too.
+            await _write_entry(store, name, None)
+        if user is None and client_key(name) not in entries:
+            raise _no_user(name, [entry.name for entry in entries.values()])
+
+
+async def _find_user_object(store: SqliteStore, username: str) -> User | None:
+    objects, _ = await store.list(USER)
+    return next((user for user in map(User.from_object, objects) if user.username == username), None)
+
+
+async def _read_entries(store: SqliteStore) -> Mapping[str, UserEntry]:
+    return entries_of(await read_credentials(store, await store.cluster_name(CLUSTER_NAME)))
+
+
+async def _write_entry(store: SqliteStore, name: str, entry: UserEntry | None) -> None:
+    """Store a user's credentials, or delete them if `entry` is None."""
+    cluster_name = await store.cluster_name(CLUSTER_NAME)
+    try:
+        await change_credentials(store, cluster_name, lambda _: {client_key(name): entry})
+    except TooManyUsersError as error:
+        raise click.ClickException(str(error)) from None
+
+
+def _warn_about_deleting(user: User) -> None:
+    from strandline_cli.store.apply_plan import manifest_warning
+
+    warn(f"deleting user/{user.name} also deletes its ACLs, including Deny rules")
+    if warning := manifest_warning(user.name, user.meta.annotations):
+        warn(warning)
+
+
+class _FileUsers:
+    """The users in a file. The file is read at once, so that an invalid one fails before the prompt for a password."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._document = _read_file(file)
+
+    def mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        return {name: list(credentials) for name, credentials in self._document["users"].items()}
+
+    def set_password(self, name: str, password: _NewPassword) -> bool:
+        existed = name in self._document["users"]
+        self._document["users"][name] = password.derive_credentials()
+        if secret_of(self._document) is None:
+            self._document["salt_secret"] = base64.b64encode(system_random().randbytes(SECRET_BYTES)).decode()
+        _write_file(self._file, self._document)
+        return existed
+
+    def remove(self, name: str) -> None:
+        if self._document["users"].pop(name, None) is None:
+            raise _no_user(name, self._document["users"], self._file)
+        _write_file(self._file, self._document)
+        warn(_REMOVAL.format(name=name))
+
+
+def _read_file(file: Path) -> dict[str, Any]:
     """Read and validate a users file as a broker would. A missing file yields an empty document."""
     try:
         data = file.read_bytes()
@@ -309,7 +388,7 @@ def _is_json(file: Path) -> bool:
     return file.suffix.lower() == ".json"
 
 
-def _write(file: Path, document: dict[str, Any]) -> None:
+def _write_file(file: Path, document: dict[str, Any]) -> None:
     """Replace the file atomically. An existing file keeps its mode, and a new file is readable only by its owner."""
     import yaml
 
