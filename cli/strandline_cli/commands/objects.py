@@ -2,6 +2,9 @@
 
 Topics, groups, brokers and the Cluster have commands of their own. Every other kind gets a generic command, which reads
 the embedded store and takes its columns from the kind's CRD.
+
+The word `users` has two meanings. A *User object* is a declared resource. A *login* is a username with stored credentials,
+which may come from a User object, from `strandline users add` or from a Kafka client.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +21,7 @@ import click
 
 from strandline_cli.commands.words import Kinds
 from strandline_cli.output import (
+    MACHINE_FORMATS,
     WIDE,
     dry_run_option,
     format_table,
@@ -40,7 +45,6 @@ from strandline_cluster.model import (
     Object,
     User,
 )
-from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Conflict, NotFound
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.user_credentials import entries_of, read_credentials
@@ -58,9 +62,38 @@ _DELETION_WARNINGS = {
     USER: "its password and its ACLs, including Deny rules, are deleted with it",
 }
 _IN_NAMESPACE = "strandline.in_namespace"
-_data_dir = click.option(
+_data_dir_option = click.option(
     "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Scope:
+    """The objects of one kind in one namespace of a data directory."""
+
+    data_dir: Path
+    namespace: str
+    kind: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Users:
+    """The User objects and the logins of a namespace."""
+
+    usernames: Mapping[str, str]
+    """The username that each User object declares, by the object's name."""
+    logins: frozenset[str]
+
+    @property
+    def undeclared_logins(self) -> list[str]:
+        return sorted(self.logins.difference(self.usernames.values()))
+
+    def means_object(self, name: str) -> bool:
+        """Return whether a name selects a User object. A username takes precedence, unless several Users claim it."""
+        if name not in self.usernames:
+            return False
+        claim_count = list(self.usernames.values()).count(name)
+        return claim_count > 1 or (claim_count == 0 and name not in self.logins)
 
 
 def _kinds() -> dict[str, str]:
@@ -81,21 +114,21 @@ class _AllKinds(Kinds):
         }
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
-        kind, own = _kinds().get(name), super().load(ctx, name)
+        kind, dedicated = _kinds().get(name), super().load(ctx, name)
         if kind in (TOPIC, USER) and ctx.meta.get(_IN_NAMESPACE):
-            own = None  # The other commands know only the Cluster's namespace.
-        if kind is None or (own is not None and kind != USER):
-            return own
+            dedicated = None  # The other commands know only the Cluster's namespace.
+        if kind is None or (dedicated is not None and kind != USER):
+            return dedicated
         generic = {"get": _get, "describe": _describe, "delete": _delete}[str(self.name)](kind)
-        return generic if own is None else _UsersCommand(generic, own)
+        return generic if dedicated is None else _UsersCommand(generic, dedicated)
 
     def unknown_message(self, word: str) -> str:
-        listed = get.resolve_name(word) if isinstance(get, Kinds) else None
-        if listed is None or listed in self.names():
+        plural = get.resolve_name(word) if isinstance(get, Kinds) else None
+        if plural is None or plural in self.names():
             return super().unknown_message(word)
         return (
-            f"{self.name} does not support {listed}; its kinds are {', '.join(self.names())}. "
-            f"List {listed} with: strandline get {listed}"
+            f"{self.name} does not support {plural}; its kinds are {', '.join(self.names())}. "
+            f"List {plural} with: strandline get {plural}"
         )
 
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
@@ -110,8 +143,12 @@ class _AllKinds(Kinds):
             params = self._default_params(ctx, args)
             words: Sequence[str] = params["words"] or []
             if len(words) == 1 and self.resolve_name(words[0]) not in (None, *self._table):
-                folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
-                if params["server"] or params["properties"] or asyncio.run(_may_have_topic(folder, words[0])):
+                data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
+                if (
+                    params["server"]
+                    or params["properties"]
+                    or asyncio.run(_may_have_topic(data_dir, words[0]))
+                ):
                     args = [self._default, *args]
         return super().parse_args(ctx, args)
 
@@ -129,52 +166,34 @@ class _UsersCommand(click.Command):
         chosen = self._logins
         if not any(word.partition("=")[0] in ("--file", "--server", "--properties") for word in args):
             params = self._objects.make_context(info_name, list(args), parent, resilient_parsing=True).params
-            folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
-            if DataDir(folder).store_file.exists() and asyncio.run(self._means_objects(folder, params)):
-                chosen = self._objects
+            data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
+            if DataDir(data_dir).store_file.exists():
+                users = asyncio.run(_read_users(data_dir, DEFAULT_NAMESPACE))
+                if self._means_objects(users, params):
+                    chosen = self._objects
         return chosen.make_context(info_name, args, parent, **extra)
 
-    async def _means_objects(self, folder: Path, params: Mapping[str, Sequence[str]]) -> bool:
+    def _means_objects(self, users: _Users, params: Mapping[str, Sequence[str]]) -> bool:
         names = params["names"] or ()
-        async with open_store(folder) as store:
-            usernames = {obj["metadata"]["name"]: _username(obj) for obj in (await store.list(USER))[0]}
-            logins = await _logins(store)
         if self.name == "get":  # Programs read the logins from `get users -o json`.
-            return bool(names) or (bool(usernames) and params["output"] not in ("json", "yaml", "name"))
-        if len(names) != 1 or names[0] not in usernames:
-            return len(names) > 1
-        # A username takes precedence over an object's name, unless several Users claim it.
-        claims = list(usernames.values()).count(names[0])
-        return claims > 1 or (claims == 0 and names[0] not in logins)
+            return bool(names) or (bool(users.usernames) and params["output"] not in MACHINE_FORMATS)
+        return users.means_object(names[0]) if len(names) == 1 else len(names) > 1
 
 
 def _get(kind: str) -> click.Command:
     @click.command("get", help=f"List {kind} objects: all, or those with these names.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
-    @_data_dir
+    @_data_dir_option
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
-        from strandline_cli.commands.inspect import with_current_readiness
-        from strandline_cli.store import summary
-
-        async def show() -> None:
-            async with open_store(data_dir) as store:
-                place = store_in(store, namespace)
-                found = {obj["metadata"]["name"]: obj for obj in await _find(place, kind, names, namespace)}
-                logins = await _logins(place) if kind == USER and not names else set()
-            shown = listed(list(found.values()), one=len(names) == 1)
-            if print_object(output, shown, (f"{kind.lower()}/{name}" for name in found)):
-                return
-            columns, *rows = summary.object_table(
-                kind, found.items(), time.time_ns() // 1_000_000, wide=output == WIDE
-            )
-            rows = with_current_readiness(data_dir, columns, rows)
-            click.echo(format_table(columns, rows) if rows else f"there are no {kind} objects", err=not rows)
-            if others := sorted(logins.difference(map(_username, found.values()))):
-                click.echo(f"users without a User object: {printable(', '.join(others))}")
-
-        asyncio.run(show())
+        scope = _Scope(data_dir, namespace, kind)
+        objects = asyncio.run(_read_objects(scope, names))
+        if print_object(output, listed(objects, one=len(names) == 1), map(_resource_name, objects)):
+            return
+        _print_table(scope, objects, wide=output == WIDE)
+        if kind == USER and not names:
+            _print_undeclared_logins(asyncio.run(_read_users(data_dir, namespace)))
 
     return command
 
@@ -183,18 +202,15 @@ def _describe(kind: str) -> click.Command:
     @click.command("describe", help=f"Show the spec, status and conditions of {kind} objects.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
-    @_data_dir
+    @_data_dir_option
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
-        from strandline_cli.commands.inspect import describe_objects, with_store
+        from strandline_cli.commands.inspect import describe_objects
 
-        async def show(store: SqliteStore) -> None:
-            found = await _find(store_in(store, namespace), kind, names, namespace)
-            if not found:
-                click.echo(f"there are no {kind} objects", err=True)
-            describe_objects([(obj, []) for obj in found], output)
-
-        with_store(data_dir, show)
+        objects = asyncio.run(_read_objects(_Scope(data_dir, namespace, kind), names))
+        if not objects:
+            click.echo(f"there are no {kind} objects", err=True)
+        describe_objects([(obj, []) for obj in objects], output)
 
     return command
 
@@ -204,34 +220,56 @@ def _delete(kind: str) -> click.Command:
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
     @dry_run_option
     @yes_option
-    @_data_dir
+    @_data_dir_option
     @namespace_option
     def command(names: Sequence[str], dry_run: bool, yes: bool, data_dir: Path, namespace: str) -> None:
-        from strandline_cli.store.apply_plan import manifest_warning
-
-        async def read() -> list[Object]:
-            async with open_store(data_dir) as store:
-                return await _find(store_in(store, namespace), kind, names, namespace)
-
-        async def remove(name: str, uid: str) -> None:
-            async with open_store(data_dir) as store:
-                with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
-                    await store_in(store, namespace).delete_if(kind, name, uid=uid)
-
-        objects = asyncio.run(read())
-        for metadata in (obj["metadata"] for obj in objects):
-            if kind in _DELETION_WARNINGS:
-                warn(f"{kind.lower()}/{metadata['name']}: {_DELETION_WARNINGS[kind]}")
-            if warning := manifest_warning(metadata["name"], metadata.get("annotations") or {}):
-                warn(warning)
+        scope = _Scope(data_dir, namespace, kind)
+        objects = asyncio.run(_read_objects(scope, names))
+        for obj in objects:
+            _warn_about_deleting(obj)
         if kind == TOPIC:
             _confirm_topic_deletion(data_dir, objects, yes=yes or dry_run)
-        for metadata in (obj["metadata"] for obj in objects):
+        for obj in objects:
             if not dry_run:
-                asyncio.run(remove(metadata["name"], metadata["uid"]))
-            click.echo(f"{kind.lower()}/{metadata['name']} deleted{' (dry run)' if dry_run else ''}")
+                asyncio.run(_delete_object(scope, obj))
+            click.echo(f"{_resource_name(obj)} deleted{' (dry run)' if dry_run else ''}")
 
     return command
+
+
+# -- output ------------------------------------------------------------------------------------------------------------
+
+
+def _resource_name(obj: Object) -> str:
+    return f"{obj['kind'].lower()}/{obj['metadata']['name']}"
+
+
+def _print_table(scope: _Scope, objects: Sequence[Object], *, wide: bool) -> None:
+    from strandline_cli.commands.inspect import with_current_readiness
+    from strandline_cli.store import summary
+
+    by_name = {obj["metadata"]["name"]: obj for obj in objects}
+    now_ms = time.time_ns() // 1_000_000
+    columns, *rows = summary.object_table(scope.kind, by_name.items(), now_ms, wide=wide)
+    rows = with_current_readiness(scope.data_dir, columns, rows)
+    if rows:
+        click.echo(format_table(columns, rows))
+    else:
+        click.echo(f"there are no {scope.kind} objects", err=True)
+
+
+def _print_undeclared_logins(users: _Users) -> None:
+    if users.undeclared_logins:
+        click.echo(f"users without a User object: {printable(', '.join(users.undeclared_logins))}")
+
+
+def _warn_about_deleting(obj: Object) -> None:
+    from strandline_cli.store.apply_plan import manifest_warning
+
+    if consequence := _DELETION_WARNINGS.get(obj["kind"]):
+        warn(f"{_resource_name(obj)}: {consequence}")
+    if warning := manifest_warning(obj["metadata"]["name"], obj["metadata"].get("annotations") or {}):
+        warn(warning)
 
 
 def _confirm_topic_deletion(data_dir: Path, objects: Sequence[Object], *, yes: bool) -> None:
@@ -244,19 +282,37 @@ def _confirm_topic_deletion(data_dir: Path, objects: Sequence[Object], *, yes: b
     confirm_losses(preview_deletion(Target(None, data_dir, {}), names), "Delete these records?", yes=yes)
 
 
-async def _find(store: SqliteStore, kind: str, names: Sequence[str], namespace: str) -> list[Object]:
+# -- store access ------------------------------------------------------------------------------------------------------
+
+
+async def _read_objects(scope: _Scope, names: Sequence[str]) -> list[Object]:
     """Return the objects with these names, or all objects. Raises ClickException if a name is unknown."""
+    async with open_store(scope.data_dir) as store:
+        objects, _ = await store_in(store, scope.namespace).list(scope.kind)
+    return _select(scope, objects, names) if names else objects
+
+
+def _select(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> list[Object]:
     from strandline_cluster.validation.schema import did_you_mean
 
-    known = {obj["metadata"]["name"]: obj for obj in (await store.list(kind))[0]}
-    wanted = dict.fromkeys(name.removeprefix(f"{kind.lower()}/") for name in names)
-    for name in wanted:
-        if name not in known:
-            advice = f"list them with: strandline get {KINDS[kind].plural}"
-            if namespace != DEFAULT_NAMESPACE:
-                advice += f" --namespace {namespace}"
-            raise click.ClickException(f"there is no {kind} {name}{did_you_mean(name, known)}; {advice}")
-    return [known[name] for name in wanted or known]
+    by_name = {obj["metadata"]["name"]: obj for obj in objects}
+    unique_names = dict.fromkeys(name.removeprefix(f"{scope.kind.lower()}/") for name in names)
+    for name in unique_names:
+        if name not in by_name:
+            advice = f"list them with: strandline get {KINDS[scope.kind].plural}"
+            if scope.namespace != DEFAULT_NAMESPACE:
+                advice += f" --namespace {scope.namespace}"
+            raise click.ClickException(
+                f"there is no {scope.kind} {name}{did_you_mean(name, by_name)}; {advice}"
+            )
+    return [by_name[name] for name in unique_names]
+
+
+async def _delete_object(scope: _Scope, obj: Object) -> None:
+    name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
+    async with open_store(scope.data_dir) as store:
+        with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
+            await store_in(store, scope.namespace).delete_if(scope.kind, name, uid=uid)
 
 
 def _username(user: Object) -> str:
@@ -266,15 +322,21 @@ def _username(user: Object) -> str:
         return ""
 
 
-async def _logins(store: SqliteStore) -> set[str]:
-    data = await read_credentials(store, await store.cluster_name(CLUSTER_NAME))
-    return {entry.name for entry in entries_of(data).values()}
+async def _read_users(data_dir: Path, namespace: str) -> _Users:
+    async with open_store(data_dir) as cluster_store:
+        store = store_in(cluster_store, namespace)
+        objects, _ = await store.list(USER)
+        credentials = await read_credentials(store, await store.cluster_name(CLUSTER_NAME))
+    return _Users(
+        usernames={obj["metadata"]["name"]: _username(obj) for obj in objects},
+        logins=frozenset(entry.name for entry in entries_of(credentials).values()),
+    )
 
 
-async def _may_have_topic(folder: Path, name: str) -> bool:
-    if not DataDir(folder).store_file.exists():
+async def _may_have_topic(data_dir: Path, name: str) -> bool:
+    if not DataDir(data_dir).store_file.exists():
         return True
-    async with open_store(folder) as store:
+    async with open_store(data_dir) as store:
         objects = [*(await store.list(TOPIC))[0], *(await store.list(PARTITION_SET))[0]]
     return any(name in (obj["metadata"]["name"], obj["spec"].get("topicName")) for obj in objects)
 

@@ -1,10 +1,16 @@
-"""`strandline recover`: the administrator's decisions after a restore from an older backup."""
+"""`strandline recover`: the administrator's decisions after a restore from an older backup.
+
+An *incident* is a situation that the cluster does not resolve by itself, because doing so can lose records. The status of
+the Cluster or of a Topic names it. The administrator's decision is an annotation on the Cluster, which either accepts the
+consequences or names the *donor*, the broker whose history the cluster continues with.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -15,6 +21,14 @@ from strandline_cli.text import safe
 from strandline_cluster.model import ANNOTATION_ACCEPT, ANNOTATION_RECOVER_FROM, CLUSTER, TOPIC, Object
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.store import ClusterStore, StoreError
+
+
+@dataclass(frozen=True, slots=True)
+class _Decision:
+    """The incident to resolve, and the value that its annotation gets."""
+
+    incident: Incident
+    value: str
 
 
 @click.command()
@@ -48,24 +62,16 @@ def recover(
     """
     if namespace is not None and cluster_name is None:
         raise click.UsageError("Kubernetes needs --cluster-name")
-    if accepted is not None and donor is not None:
-        raise click.UsageError("use either --accept or --from")
-    if donor is not None and not donor.strip().partition("/")[2].isdecimal():
-        raise click.UsageError("--from needs an incident and a broker id, as in INCIDENT/0")
+    decision = _parse_decision(accepted, donor)
 
     async def run() -> None:
         async with _open(data_dir, cluster_name, namespace) as (store, name):
             cluster = await store.get(CLUSTER, name)
-            topics = [
-                obj for obj in (await store.list(TOPIC))[0] if obj["spec"]["clusterRef"]["name"] == name
-            ]
-            incidents = incidents_of(*(obj.get("status") or {} for obj in (*topics, cluster)))
-            if accepted is not None:
-                await _decide(store, cluster, incidents, ANNOTATION_ACCEPT, accepted.strip().lower())
-            elif donor is not None:
-                await _decide(store, cluster, incidents, ANNOTATION_RECOVER_FROM, donor.strip().lower())
-            else:
+            incidents = await _read_incidents(store, cluster)
+            if decision is None:
                 click.echo(safe("\n".join(awaited_actions(incidents))) or "no incident waits for a decision")
+            else:
+                await _submit(decision, store, cluster, incidents)
 
     try:
         asyncio.run(run())
@@ -73,37 +79,61 @@ def recover(
         raise click.ClickException(f"cannot read or annotate the Cluster: {error}") from error
 
 
-async def _decide(
-    store: ClusterStore, cluster: Object, incidents: Mapping[Incident, str], annotation: str, value: str
+def _parse_decision(accepted: str | None, donor: str | None) -> _Decision | None:
+    """Return the decision of --accept or --from, or None if neither is given. Raises UsageError."""
+    if accepted is not None and donor is not None:
+        raise click.UsageError("use either --accept or --from")
+    if accepted is not None:
+        name = accepted.strip().lower()
+        return _Decision(Incident(ANNOTATION_ACCEPT, name), value=name)
+    if donor is not None:
+        name, _, broker_id = donor.strip().lower().partition("/")
+        if not broker_id.isdecimal():
+            raise click.UsageError("--from needs an incident and a broker id, as in INCIDENT/0")
+        return _Decision(Incident(ANNOTATION_RECOVER_FROM, name), value=f"{name}/{broker_id}")
+    return None
+
+
+async def _read_incidents(store: ClusterStore, cluster: Object) -> dict[Incident, str]:
+    """Return the open incidents of a Cluster and its Topics, each with its description."""
+    all_topics, _ = await store.list(TOPIC)
+    cluster_name = cluster["metadata"]["name"]
+    topics = [topic for topic in all_topics if topic["spec"]["clusterRef"]["name"] == cluster_name]
+    statuses = [resource.get("status") or {} for resource in (*topics, cluster)]
+    return incidents_of(*statuses)
+
+
+async def _submit(
+    decision: _Decision, store: ClusterStore, cluster: Object, incidents: Mapping[Incident, str]
 ) -> None:
-    incident = Incident(
-        annotation, value.partition("/")[0] if annotation == ANNOTATION_RECOVER_FROM else value
-    )
-    if incident not in incidents:
-        raise click.ClickException(
-            f'no incident "{incident.name}" waits for this decision; `strandline recover` lists them'
-        )
-    click.echo(safe(incidents[incident]), err=True)
-    if annotation == ANNOTATION_ACCEPT:
-        # An earlier acceptance stays until it has taken effect.
-        earlier = (
-            (cluster["metadata"].get("annotations") or {})
-            .get(annotation, "")
-            .lower()
-            .replace(",", " ")
-            .split()
-        )
-        value = ",".join(
-            sorted({value, *(name for name in earlier if Incident(annotation, name) in incidents)})
-        )
+    """Show the consequences of a decision, and write it to the Cluster."""
+    value = _annotation_value(decision, cluster, incidents)
+    annotation = decision.incident.annotation
+    click.echo(safe(incidents[decision.incident]), err=True)
     await swap_annotation(store, CLUSTER, cluster, annotation, value)
     click.echo(f"cluster/{cluster['metadata']['name']} annotated with {annotation}={value}")
+
+
+def _annotation_value(decision: _Decision, cluster: Object, incidents: Mapping[Incident, str]) -> str:
+    """Return the annotation's new value. Raises ClickException if the incident is not open."""
+    if decision.incident not in incidents:
+        raise click.ClickException(
+            f'no incident "{decision.incident.name}" waits for this decision; `strandline recover` lists them'
+        )
+    if decision.incident.annotation != ANNOTATION_ACCEPT:
+        return decision.value
+    # An earlier acceptance stays until it has taken effect.
+    annotations = cluster["metadata"].get("annotations") or {}
+    accepted_names = annotations.get(ANNOTATION_ACCEPT, "").lower().replace(",", " ").split()
+    still_open = {name for name in accepted_names if Incident(ANNOTATION_ACCEPT, name) in incidents}
+    return ",".join(sorted(still_open | {decision.value}))
 
 
 @contextlib.asynccontextmanager
 async def _open(
     data_dir: Path, cluster_name: str | None, namespace: str | None
 ) -> AsyncIterator[tuple[ClusterStore, str]]:
+    """Yield the store and the Cluster's name, from Kubernetes if `cluster_name` is given."""
     if cluster_name is None:
         async with open_store(data_dir) as local:
             yield local, await local.cluster_name(CLUSTER_NAME)

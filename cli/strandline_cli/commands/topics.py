@@ -2,12 +2,17 @@
 
 For a local cluster, `list` and `describe` read the cluster store, which has more detail than the Kafka protocol and is
 available while brokers are stopped. `undelete` always uses the store. Everything else uses a Kafka client.
+
+In the store, a *Topic object* declares a topic, and PartitionSets (its *slices*) hold the state of its partitions. A
+*retained* topic has slices but no Topic object in this namespace, usually because of deletionPolicy Retain.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -50,20 +55,21 @@ from strandline_cli.output import (
     warn,
     yes_option,
 )
-from strandline_cli.store.layout import DataDir
+from strandline_cli.store.layout import DataDir, open_store
 from strandline_cli.topic_losses import TopicChange
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
+    from pathlib import Path
 
-    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.admin import AdminClient, ConfigEntry, TopicMetadata  # type: ignore[attr-defined]
 
     from strandline_cluster.model import Object, PartitionSet
-    from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_COUNTED_PARTITIONS = 1_000
 _MAX_LISTED_DELETED = 10
 _WIDE_COLUMNS = ("UNPROTECTED", "STORED", "AGE")
+_REMOTE_COLUMNS = ("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE")
 _COUNT_TIMEOUT_S = 3.0
 """A list must not wait long for a broker, because people use it to find out what is wrong."""
 _DELETION_ADVICE = (
@@ -75,6 +81,55 @@ _REMOTE_DELETION = (
     "deletionPolicy. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on "
     "Kubernetes with --cluster-name NAME --namespace NAME. Clusters other than Strandline delete them at once"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredTopics:
+    """Topics as the store of a local cluster has them."""
+
+    objects: Sequence[Object]
+    slices: Sequence[PartitionSet]
+    retained_names: Sequence[str]
+    deleted_names: Sequence[str]
+    """Topics that are hidden from clients, but not purged yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class _RemoteTopic:
+    """A topic as Kafka's metadata shows it. `under_replicated` and `offline` count partitions."""
+
+    name: str
+    partitions: int
+    replicas: int
+    under_replicated: int
+    offline: int
+
+    @classmethod
+    def from_metadata(cls, name: str, metadata: TopicMetadata) -> _RemoteTopic:
+        partitions = metadata.partitions.values()
+        return cls(
+            name=name,
+            partitions=len(partitions),
+            replicas=max((len(partition.replicas) for partition in partitions), default=0),
+            under_replicated=sum(len(partition.isrs) < len(partition.replicas) for partition in partitions),
+            offline=sum(partition.leader < 0 for partition in partitions),
+        )
+
+    def to_json(self) -> Object:
+        """Return the structure of a Topic object, so that scripts work with local and remote clusters."""
+        status = {
+            "partitions": self.partitions,
+            "replicas": self.replicas,
+            "underReplicated": self.under_replicated,
+            "offline": self.offline,
+        }
+        return {"kind": "Topic", "metadata": {"name": self.name}, "status": status}
+
+    def to_row(self) -> tuple[str, ...]:
+        """Return the cells for `_REMOTE_COLUMNS`."""
+        is_ready = self.offline == 0
+        cells = (self.name, is_ready, self.partitions, self.replicas, self.under_replicated, self.offline)
+        return tuple(map(str, cells))
 
 
 @click.group(cls=Commands, default="list", elsewhere=("produce", "consume"))
@@ -103,45 +158,66 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     """
     if target.server:
         _list_remote(target, names, output)
-        return
-    import time
+    else:
+        _list_stored(target, names, output)
 
+
+def _list_stored(target: Target, names: Sequence[str], output: str) -> None:
+    import asyncio
+
+    data_dir = target.existing_data_dir
+    stored = asyncio.run(_read_stored(data_dir))
+    if names:
+        stored = _select_stored(stored, names)
+    if _print_stored_objects(stored, output, single=len(names) == 1):
+        return
+    if not (stored.objects or stored.retained_names) and asyncio.run(_is_restoring(data_dir)):
+        click.echo("no topics until the restore from the bucket ends; see: strandline status", err=True)
+        return
+    columns, *rows = _stored_table(stored, data_dir, wide=output == WIDE)
+    _count_and_print(target, columns, rows)
+    _print_deleted(stored.deleted_names)
+
+
+async def _read_stored(data_dir: Path) -> _StoredTopics:
     from strandline_cli.commands import inspect
     from strandline_cli.store import summary
     from strandline_cluster.model import TOPIC
 
-    table: list[summary.Row] = []
-    deleted: set[str] = set()
-
-    async def read(store: SqliteStore) -> None:
+    async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
         slices = await inspect.read_slices(store)
-        stand_ins = summary.retained_topics(slices, map(summary.topic_name, objects))
-        retained = [obj["metadata"]["name"] for obj in stand_ins]
-        if names:
-            objects, retained = _chosen(names, objects, retained)
-            slices = [slice_ for slice_ in slices if slice_.topic_name in retained]
-        else:
-            deleted.update(slice_.topic_name for slice_ in slices if slice_.deleting)
-        found = {"apiVersion": "v1", "kind": "List", "items": objects, "withoutTopicObject": retained}
-        single = objects[0] if len(names) == 1 and objects else found
-        every = sorted([*map(summary.topic_name, objects), *retained])
-        if not print_object(output, single, (f"topic/{name}" for name in every)):
-            now_ms = time.time_ns() // 1_000_000
-            columns, *rows = summary.topic_table(objects, slices, now_ms, wide=output == WIDE)
-            if not rows and await _is_restoring(store):
-                click.echo(
-                    "no topics until the restore from the bucket ends; see: strandline status", err=True
-                )
-                return
-            shown = [at for at, column in enumerate(columns) if output == WIDE or column not in _WIDE_COLUMNS]
-            rows = inspect.with_current_readiness(target.existing_data_dir, columns, rows)
-            table.extend(tuple(row[at] for at in shown) for row in (columns, *rows))
+    retained = summary.retained_topics(slices, map(summary.topic_name, objects))
+    return _StoredTopics(
+        objects,
+        slices,
+        retained_names=[obj["metadata"]["name"] for obj in retained],
+        deleted_names=sorted({slice_.topic_name for slice_ in slices if slice_.deleting}),
+    )
 
-    inspect.with_store(target.existing_data_dir, read)
-    if table:
-        _print_table(target, table[0], table[1:])
-        _print_deleted(sorted(deleted))
+
+def _print_stored_objects(stored: _StoredTopics, output: str, *, single: bool) -> bool:
+    """Print the topics if `output` is a machine-readable format, and return whether it is."""
+    from strandline_cli.store.summary import topic_name
+
+    if single and stored.objects:
+        document = stored.objects[0]
+    else:
+        document = {**listed(stored.objects, one=False), "withoutTopicObject": stored.retained_names}
+    names = sorted([*map(topic_name, stored.objects), *stored.retained_names])
+    return print_object(output, document, (f"topic/{name}" for name in names))
+
+
+def _stored_table(stored: _StoredTopics, data_dir: Path, *, wide: bool) -> list[tuple[str, ...]]:
+    """Return the header, followed by a row for each topic."""
+    from strandline_cli.commands import inspect
+    from strandline_cli.store import summary
+
+    now_ms = time.time_ns() // 1_000_000
+    columns, *rows = summary.topic_table(stored.objects, stored.slices, now_ms, wide=wide)
+    rows = inspect.with_current_readiness(data_dir, columns, rows)
+    is_shown = [wide or column not in _WIDE_COLUMNS for column in columns]
+    return [tuple(compress(row, is_shown)) for row in (columns, *rows)]
 
 
 def _print_deleted(names: Sequence[str]) -> None:
@@ -151,27 +227,35 @@ def _print_deleted(names: Sequence[str]) -> None:
         click.echo(f"deleted, but not purged yet: {shown}; see: strandline topics undelete --help", err=True)
 
 
-async def _is_restoring(store: SqliteStore) -> bool:
+async def _is_restoring(data_dir: Path) -> bool:
     from strandline_cluster.model import CLUSTER_STATE, ClusterState
 
-    return any(ClusterState.from_object(obj).restoring for obj in (await store.list(CLUSTER_STATE))[0])
+    async with open_store(data_dir) as store:
+        states, _ = await store.list(CLUSTER_STATE)
+    return any(ClusterState.from_object(state).restoring for state in states)
 
 
-def _chosen(
-    names: Sequence[str], objects: Sequence[Object], retained: Sequence[str]
-) -> tuple[list[Object], list[str]]:
+def _select_stored(stored: _StoredTopics, names: Sequence[str]) -> _StoredTopics:
     """Select topics by Kafka name or object name. Raises ClickException for an unknown name."""
     from strandline_cli.store.summary import topic_name
 
-    known = {name: obj for obj in objects for name in (obj["metadata"]["name"], topic_name(obj))}
+    by_either_name = {}
+    for obj in stored.objects:
+        by_either_name[obj["metadata"]["name"]] = by_either_name[topic_name(obj)] = obj
+    selected_objects = {}
     for name in names:
-        if name not in known and name not in retained:
-            raise _unknown(name, {*known, *retained})
-    chosen = {id(known[name]): known[name] for name in names if name in known}
-    return list(chosen.values()), [name for name in names if name in retained]
+        if name in by_either_name:
+            obj = by_either_name[name]
+            selected_objects[obj["metadata"]["name"]] = obj
+        elif name not in stored.retained_names:
+            raise _unknown_topic(name, {*by_either_name, *stored.retained_names})
+    retained_names = [name for name in names if name in stored.retained_names]
+    # Only a retained topic's row is built from slices.
+    slices = [slice_ for slice_ in stored.slices if slice_.topic_name in retained_names]
+    return _StoredTopics(list(selected_objects.values()), slices, retained_names, deleted_names=[])
 
 
-def _unknown(name: str, known: set[str]) -> click.ClickException:
+def _unknown_topic(name: str, known: set[str]) -> click.ClickException:
     from strandline_cluster.validation.schema import did_you_mean
 
     return UnknownTopicError(
@@ -186,21 +270,21 @@ def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[
     if sum(partition_counts.values()) > _MAX_COUNTED_PARTITIONS:
         warn(f"records are counted for up to {_MAX_COUNTED_PARTITIONS:,} partitions; name the topics")
         return {}
-    brief = replace(target, connect_timeout_s=_COUNT_TIMEOUT_S)
+    quick_target = replace(target, connect_timeout_s=_COUNT_TIMEOUT_S)
     try:
-        return count_topics(brief, brief.admin(), partition_counts, _COUNT_TIMEOUT_S)
+        return count_topics(quick_target, quick_target.admin(), partition_counts, _COUNT_TIMEOUT_S)
     except click.ClickException as error:
         warn(f"records are not counted: {error.message}")
         return {}
 
 
-def _print_table(target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
+def _count_and_print(target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
     """Print a table of topics, and add their record counts."""
     if rows:
         counts = _record_counts(target, {row[0]: int(row[columns.index("PARTITIONS")] or 0) for row in rows})
-        at = columns.index("REASON") if "REASON" in columns else len(columns)
-        counted = [(*row[:at], str(counts.get(row[0], "-")), *row[at:]) for row in rows]
-        click.echo(format_table((*columns[:at], "RECORDS", *columns[at:]), counted))
+        position = columns.index("REASON") if "REASON" in columns else len(columns)
+        rows_with_counts = [(*row[:position], str(counts.get(row[0], "-")), *row[position:]) for row in rows]
+        click.echo(format_table((*columns[:position], "RECORDS", *columns[position:]), rows_with_counts))
     elif target.server and target.settings.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT":
         click.echo(printable(f"no topics that {user_of(target.settings)} may describe"), err=True)
     else:
@@ -211,31 +295,22 @@ def _print_table(target: Target, columns: Sequence[str], rows: Sequence[tuple[st
 
 
 def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
-    from strandline_cluster.internal_topics import INTERNAL_TOPICS
-    from strandline_cluster.model import TOPIC
+    remote_topics = _read_remote(target, names)
+    document = listed([topic.to_json() for topic in remote_topics], one=len(names) == 1)
+    if not print_object(output, document, (f"topic/{topic.name}" for topic in remote_topics)):
+        _count_and_print(target, _REMOTE_COLUMNS, [topic.to_row() for topic in remote_topics])
 
-    found = target.metadata().topics
+
+def _read_remote(target: Target, names: Sequence[str]) -> list[_RemoteTopic]:
+    """Return the named topics, or all but the internal ones. Raises ClickException for an unknown name."""
+    from strandline_cluster.internal_topics import INTERNAL_TOPICS
+
+    metadata = target.metadata().topics
     for name in names:
-        if name not in found:
-            raise _unknown(name, set(found))
-    items: list[dict[str, Any]] = []
-    for name in sorted(names or found.keys() - INTERNAL_TOPICS):
-        parts = found[name].partitions.values()
-        status = {
-            "partitions": len(parts),
-            "replicas": max((len(partition.replicas) for partition in parts), default=0),
-            "underReplicated": sum(len(partition.isrs) < len(partition.replicas) for partition in parts),
-            "offline": sum(partition.leader < 0 for partition in parts),
-        }
-        items.append({"kind": TOPIC, "metadata": {"name": name}, "status": status})
-    # Use the same structure as for a local cluster, so that scripts work with both.
-    shown = listed(items, one=len(names) == 1)
-    if not print_object(output, shown, (f"topic/{item['metadata']['name']}" for item in items)):
-        rows = [
-            (item["metadata"]["name"], str(not item["status"]["offline"]), *map(str, item["status"].values()))
-            for item in items
-        ]
-        _print_table(target, ("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"), rows)
+        if name not in metadata:
+            raise _unknown_topic(name, set(metadata))
+    selected_names = sorted(names or metadata.keys() - INTERNAL_TOPICS)
+    return [_RemoteTopic.from_metadata(name, metadata[name]) for name in selected_names]
 
 
 @topics.command()
@@ -249,23 +324,26 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     """
     if target.server:
         _describe_remote(target, names, output)
-        return
+    else:
+        _describe_stored(target, names, output)
+
+
+def _describe_stored(target: Target, names: Sequence[str], output: str) -> None:
+    import asyncio
+
     from strandline_cli.commands import inspect
     from strandline_cli.store import summary
-    from strandline_cluster.model import TOPIC
 
-    found: list[tuple[Object, list[PartitionSet]]] = []
-
-    async def read(store: SqliteStore) -> None:
-        objects, _ = await store.list(TOPIC)
-        slices = [slice_ for slice_ in await inspect.read_slices(store) if not slice_.deleting]
-        known = {summary.topic_name(obj) for obj in objects} | {slice_.topic_name for slice_ in slices}
-        found.extend(_find_stored(name, objects, slices, known) for name in names or sorted(known))
-
-    inspect.with_store(target.existing_data_dir, read)
+    stored = asyncio.run(_read_stored(target.existing_data_dir))
+    served_slices = [slice_ for slice_ in stored.slices if not slice_.deleting]
+    known_names = {*map(summary.topic_name, stored.objects), *(slice_.topic_name for slice_ in served_slices)}
+    selected_topics = [
+        _find_stored(name, stored.objects, served_slices, known_names)
+        for name in names or sorted(known_names)
+    ]
     contents = {
         slices[0].topic_name: {"partitions": summary.partition_objects(slices)}
-        for _, slices in found
+        for _, slices in selected_topics
         if slices
     }
     if contents and output != NAME:
@@ -273,56 +351,66 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
             topic_contents.add_contents(target, target.admin(), contents)
         except click.ClickException as error:
             warn(f"this is the stored state, without offsets and consumers: {error.message}")
-    inspect.describe_objects(found, output, contents)
+    inspect.describe_objects(selected_topics, output, contents)
 
 
 def _find_stored(
-    name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known: set[str]
+    name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known_names: set[str]
 ) -> tuple[Object, list[PartitionSet]]:
     """Find a stored topic by object name or Kafka name."""
     from strandline_cli.store.summary import topic_name
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
-    obj = next((o for o in objects if name in (o["metadata"]["name"], topic_name(o))), None)
+    obj = next(
+        (
+            candidate
+            for candidate in objects
+            if name in (candidate["metadata"]["name"], topic_name(candidate))
+        ),
+        None,
+    )
     kafka_name = topic_name(obj) if obj is not None else name
-    parts = [slice_ for slice_ in slices if slice_.topic_name == kafka_name]
-    if obj is None and not parts:
-        raise _unknown(name, known)
+    own_slices = [slice_ for slice_ in slices if slice_.topic_name == kafka_name]
+    if obj is None and not own_slices:
+        raise _unknown_topic(name, known_names)
     if obj is None:
         obj = {"kind": "Topic", "metadata": {"name": name}, "spec": {}, "status": {}}
-        why = "it was deleted with policy Retain; re-apply it to manage it"
+        reason = "it was deleted with policy Retain; re-apply it to manage it"
         if name in INTERNAL_TOPICS:
-            why = "it is an internal topic"
-        click.echo(f"{name} has no Topic object: {why}", err=True)
-    return obj, parts
+            reason = "it is an internal topic"
+        click.echo(f"{name} has no Topic object: {reason}", err=True)
+    return obj, own_slices
 
 
 def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
     admin = target.admin()
-    wanted = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
-    found = [_described(admin, name) for name in wanted]
-    if found and output != NAME:
-        topic_contents.add_contents(target, admin, {topic["name"]: topic for topic in found})
-    shown = found[0] if len(names) == 1 else {"items": found}
-    if print_object(output, shown, (f"topic/{topic['name']}" for topic in found)):
+    selected_names = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
+    descriptions = [_read_description(admin, name) for name in selected_names]
+    if descriptions and output != NAME:
+        topic_contents.add_contents(target, admin, {topic["name"]: topic for topic in descriptions})
+    document = descriptions[0] if len(names) == 1 else {"items": descriptions}
+    if print_object(output, document, (f"topic/{topic['name']}" for topic in descriptions)):
         return
-    for topic in found:
-        rows = [
-            (
-                *(_cell(part[key]) for key in ("partition", "leader", "replicas", "isr")),
-                *topic_contents.cells(part),
-            )
-            for part in topic["partitions"]
-        ]
-        columns = ("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", *topic_contents.COLUMNS)
-        topic_contents.print_contents(topic["name"], topic, columns, rows)
-        for key, value in topic["config"].items():
-            click.echo(printable(f"{key}={value}"))
+    for topic in descriptions:
+        _print_description(topic)
 
 
-def _described(admin: AdminClient, name: str) -> dict[str, Any]:
+def _print_description(topic: topic_contents.Json) -> None:
+    rows = []
+    for partition in topic["partitions"]:
+        leader = "none" if partition["leader"] is None else partition["leader"]
+        replicas = ",".join(map(str, partition["replicas"]))
+        in_sync = ",".join(map(str, partition["isr"]))
+        rows.append((partition["partition"], leader, replicas, in_sync, *topic_contents.cells(partition)))
+    columns = ("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", *topic_contents.COLUMNS)
+    topic_contents.print_contents(topic["name"], topic, columns, rows)
+    for key, value in topic["config"].items():
+        click.echo(printable(f"{key}={value}"))
+
+
+def _read_description(admin: AdminClient, name: str) -> dict[str, Any]:
     partitions, settings = describe_partitions(admin, name), describe_settings(admin, name)
     if settings is None:
         _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
@@ -341,10 +429,6 @@ def _described(admin: AdminClient, name: str) -> dict[str, Any]:
             for partition in partitions
         ],
     }
-
-
-def _cell(value: Any) -> str:
-    return ",".join(map(str, value)) if isinstance(value, list) else "none" if value is None else str(value)
 
 
 # -- changes ----------------------------------------------------------------------------------------------------------
@@ -380,12 +464,12 @@ def create(
     from confluent_kafka.admin import NewTopic  # type: ignore[attr-defined]
 
     config = parse_assignments(assignments)
-    wanted = [
+    new_topics = [
         NewTopic(name, num_partitions=partitions or -1, replication_factor=replicas or -1, config=config)
         for name in names
     ]
     target.warn_about_deleted(names)
-    _report_results("created", target.admin().create_topics(wanted, request_timeout=30))
+    _report_results("created", target.admin().create_topics(new_topics, request_timeout=30))
 
 
 @topics.command()
@@ -414,8 +498,8 @@ def alter(
     """
     from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
 
-    wanted = parse_changes(assignments, unset)
-    changes = incremental_changes(wanted)
+    new_settings = parse_changes(assignments, unset)
+    changes = incremental_changes(new_settings)
     if not changes and not partitions:
         raise click.UsageError(
             f"no change given; for example: strandline topics alter {names[0]} --config retention.ms=7d"
@@ -423,7 +507,7 @@ def alter(
     admin = target.admin()
     for name in names:
         (find_topic if partitions else _check_configurable)(admin, name)
-    more = [NewPartitions(name, partitions) for name in names] if partitions else []
+    new_partitions = [NewPartitions(name, partitions) for name in names] if partitions else []
     resources = [
         ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
     ]
@@ -433,19 +517,21 @@ def alter(
         return {resource.name: future for resource, future in futures.items()}
 
     # Everything is validated first, so that a rejected command changes nothing.
-    if more:
-        _report_results(None, admin.create_partitions(more, request_timeout=30, validate_only=True))
+    if new_partitions:
+        _report_results(None, admin.create_partitions(new_partitions, request_timeout=30, validate_only=True))
     if changes:
         _report_results(None, configure(validate_only=True))
-    planned = [_read_change(admin, name, wanted, adds_partitions=bool(more)) for name in names]
+    planned = [
+        _read_change(admin, name, new_settings, adds_partitions=bool(new_partitions)) for name in names
+    ]
     _warn_about_changes(target, planned)
     losses = preview_changes(target, planned)
     confirm_losses(losses, "Apply this change?", yes=yes or dry_run)
     suffix = " (dry run)" if dry_run else ""
     if changes:
         _report_results(f"configured{suffix}", configure(validate_only=dry_run))
-    if more:
-        futures = admin.create_partitions(more, request_timeout=30, validate_only=dry_run)
+    if new_partitions:
+        futures = admin.create_partitions(new_partitions, request_timeout=30, validate_only=dry_run)
         _report_results(f"has {plural(partitions or 0, 'partition')}{suffix}", futures)
 
 
@@ -476,30 +562,36 @@ def _check_configurable(admin: AdminClient, name: str) -> None:
 
 
 def _read_change(
-    admin: AdminClient, name: str, wanted: Mapping[str, str | None], *, adds_partitions: bool
+    admin: AdminClient, name: str, new_settings: Mapping[str, str | None], *, adds_partitions: bool
 ) -> TopicChange:
     """Return a topic's settings before and after a change. None resets a setting to its default."""
-    from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
+    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
     from strandline_cluster.topic_config import usable
 
     # AlterConfigs includes DescribeConfigs, but the permission to add partitions does not.
-    if not wanted and not permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
+    if not new_settings and not permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
         return TopicChange(name, {}, {}, adds_partitions)
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
     entries = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
     before = {key: entry.value for key, entry in entries.items() if entry.value is not None}
-    after = {key: value for key, value in {**before, **wanted}.items() if value is not None}
+    after = {key: value for key, value in {**before, **new_settings}.items() if value is not None}
     for key in entries.keys() - after.keys():
-        own = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
-        inherited = [
-            synonym.value
-            for synonym in entries[key].synonyms.values()
-            if synonym.source != own and synonym.value
-        ]
-        if inherited:
-            after[key] = inherited[0]
+        if inherited := _inherited_value(entries[key]):
+            after[key] = inherited
     return TopicChange(name, usable(before, tiering=True), usable(after, tiering=True), adds_partitions)
+
+
+def _inherited_value(setting: ConfigEntry) -> str | None:
+    """Return the value that applies if the topic does not set its own. Kafka lists synonyms in order of precedence."""
+    from confluent_kafka.admin import ConfigSource  # type: ignore[attr-defined]
+
+    # librdkafka reports the source as a number, although its type hints name the enum.
+    own_source: object = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
+    for synonym in setting.synonyms.values():
+        if synonym.source != own_source and synonym.value:
+            return str(synonym.value)
+    return None
 
 
 @topics.command()
@@ -527,25 +619,35 @@ def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> No
 
     from strandline_cli.commands import stalled_topics
     from strandline_cli.commands.undelete import deletion_warnings
+
+    objects_only = _objects_to_delete_alone(target.existing_data_dir, names)
+    if with_records := [name for name in names if name not in objects_only]:
+        warnings = asyncio.run(deletion_warnings(target.existing_data_dir, with_records))
+        _delete_topics(target, with_records, warnings, dry_run=dry_run, yes=yes)
+    for name, obj in objects_only.items():
+        if not dry_run:
+            asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
+        click.echo(f"topic/{name} deleted{' (dry run)' if dry_run else ''}")
+
+
+def _objects_to_delete_alone(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
+    """Return the Topic objects that the command deletes without deleting any records, by the name that was given."""
+    import asyncio
+
+    from strandline_cli.commands import stalled_topics
     from strandline_cli.store.summary import topic_name
 
-    stalled = asyncio.run(stalled_topics.find(target.existing_data_dir, names))
+    stalled = asyncio.run(stalled_topics.find(data_dir, names))
     parent = click.get_current_context().parent
     if parent is not None and parent.command.name == "delete":
-        retaining = asyncio.run(stalled_topics.find_retaining(target.existing_data_dir, names))
+        retaining = asyncio.run(stalled_topics.find_retaining(data_dir, names))
         for name in sorted(retaining.keys() - stalled.keys()):
             warn(
                 f"topic/{name} has deletionPolicy Retain, so only the object is deleted, as with kubectl; to delete the "
                 f"topic and its records: strandline topics delete {topic_name(retaining[name])}"
             )
-        stalled = retaining | stalled
-    if existing := [name for name in names if name not in stalled]:
-        warnings = asyncio.run(deletion_warnings(target.existing_data_dir, existing))
-        _delete_topics(target, existing, warnings, dry_run=dry_run, yes=yes)
-    for name, obj in stalled.items():
-        if not dry_run:
-            asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
-        click.echo(f"topic/{name} deleted{' (dry run)' if dry_run else ''}")
+        return retaining | stalled
+    return stalled
 
 
 def _delete_topics(
