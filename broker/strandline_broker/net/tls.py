@@ -161,6 +161,7 @@ class TlsStream:
         "_handshake_done",
         "_idle_since",
         "_incoming",
+        "_is_drained",
         "_loop",
         "_outgoing",
         "_raw",
@@ -200,6 +201,8 @@ class TlsStream:
         self._started = False
         # When the last step of the handshake ran, or None while the next one waits for its turn.
         self._idle_since: float | None = loop.time()
+        # Whether `recv_into` has returned all that was received. OpenSSL would report that with a costly exception.
+        self._is_drained = False
         self._watching = False
         self._closed = False
         self.peer: Address = raw.peer
@@ -312,6 +315,9 @@ class TlsStream:
 
     def recv_into(self, buffer: memoryview, /) -> int:
         """See `Stream.recv_into`; fills `buffer` from several records."""
+        if self._is_drained:
+            self._pull()
+            self._is_drained = False
         room = len(buffer)
         filled = 0
         while filled < room:
@@ -330,6 +336,10 @@ class TlsStream:
             if not received:
                 return filled
             filled += received
+            # A short read has consumed its whole record. A reply to a key update takes the path above.
+            if filled < room and not self._incoming.pending and not self._outgoing.pending:
+                self._is_drained = True
+                return filled
         if self._ssl.pending() or self._incoming.pending:
             self._read_again()
         return filled
