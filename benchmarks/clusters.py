@@ -1,4 +1,4 @@
-"""Starts the three-broker clusters under test, and stops, kills and restarts single brokers.
+"""Starts the clusters under test, and stops, kills and restarts single brokers.
 
 Strandline runs as `strandline dev --brokers 3`, whose supervisor hosts the controller and restarts any broker that exits.
 Apache Kafka runs as three brokers and a separate controller, so that the measurements compare brokers with brokers. A
@@ -8,6 +8,7 @@ killed Kafka broker is also restarted immediately.
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import time
 from abc import ABC, abstractmethod
@@ -19,6 +20,7 @@ from tests.harness.ports import reserve_ports
 
 from benchmarks import processes
 from benchmarks.systems import HOST, BrokerFailedError, Kafka, Strandline, new_cluster_id
+from benchmarks.tls_listener import TlsListener
 
 BROKERS = 3
 _CONTROLLER_ID = 100
@@ -26,25 +28,27 @@ _BACK_TIMEOUT_S = 90.0
 _POLL_S = 0.005
 # Kafka's own defaults, which the properties of its distribution lower for a single node.
 _KAFKA_REPLICATED = {
-    "offsets.topic.replication.factor": "3",
-    "share.coordinator.state.topic.replication.factor": "3",
-    "share.coordinator.state.topic.min.isr": "2",
-    "transaction.state.log.replication.factor": "3",
-    "transaction.state.log.min.isr": "2",
-    "default.replication.factor": "3",
+    "offsets.topic.replication.factor": 3,
+    "share.coordinator.state.topic.replication.factor": 3,
+    "share.coordinator.state.topic.min.isr": 2,
+    "transaction.state.log.replication.factor": 3,
+    "transaction.state.log.min.isr": 2,
+    "default.replication.factor": 3,
 }
 
 
 class Cluster(ABC):
-    """Three local brokers with the ids 0 to 2. Signals go only to processes that this object started."""
+    """Local brokers with ids from 0. Signals go only to processes that this object started."""
 
     label: str
     """The name in the results table."""
+    size: int
+    """The number of brokers."""
 
     @property
     def bootstrap(self) -> str:
         """`host:port,...` for clients."""
-        return ",".join(f"{HOST}:{self.port(broker)}" for broker in range(BROKERS))
+        return ",".join(f"{HOST}:{self.port(broker)}" for broker in range(self.size))
 
     @abstractmethod
     def port(self, broker: int) -> int:
@@ -73,6 +77,14 @@ class Cluster(ABC):
     @abstractmethod
     def log_directory(self, broker: int, topic: str, partition: int) -> Path:
         """Return the directory with the segments of one replica, in Kafka's formats."""
+
+    @abstractmethod
+    def data_directory(self, broker: int) -> Path:
+        """Return the directory that holds the directories of a broker's partitions."""
+
+    @abstractmethod
+    def replace_volume(self, broker: int) -> None:
+        """Stop a broker cleanly, and start it without its data."""
 
     @abstractmethod
     def tail(self) -> str:
@@ -107,7 +119,7 @@ class Cluster(ABC):
 
 
 class StrandlineCluster(Cluster):
-    """`strandline dev --brokers 3`."""
+    """`strandline dev` with several brokers."""
 
     def __init__(
         self,
@@ -116,9 +128,10 @@ class StrandlineCluster(Cluster):
         flush: str,
         config: Mapping[str, str] | None = None,
         options: Sequence[str] = (),
+        size: int = BROKERS,
     ) -> None:
-        self.label = label
-        self._dev = Strandline(directory, flush, config, brokers=BROKERS, options=options)
+        self.label, self.size = label, size
+        self._dev = Strandline(directory, flush, config, brokers=size, options=options)
 
     def port(self, broker: int) -> int:
         """Kafka port of a broker."""
@@ -154,6 +167,16 @@ class StrandlineCluster(Cluster):
         """Return the directory with the segments of one replica."""
         return self._dev.log_directory(topic, partition, broker=broker)
 
+    def data_directory(self, broker: int) -> Path:
+        """See `Cluster.data_directory`."""
+        return self._dev.broker_directory(broker) / "data"
+
+    def replace_volume(self, broker: int) -> None:
+        """Move the data away while the next process still imports its modules."""
+        self.await_another_process(broker, self.signal(broker, signal.SIGTERM))
+        data = self.data_directory(broker)
+        shutil.rmtree(data.rename(data.with_name("replaced")))
+
     def tail(self) -> str:
         """Return the last lines of output from the supervisor and the brokers."""
         return self._dev.tail()
@@ -167,17 +190,24 @@ class _KafkaNode(Kafka):
         self.port = reserve_ports()
         self._node_id = node_id
 
-    def prepare_as(self, role: str, controller_port: int, cluster_id: str) -> None:
+    def prepare_as(self, role: str, controller_port: int, cluster_id: str, tls: TlsListener | None) -> None:
         """Write the properties and format the storage. `role` is "broker" or "controller"."""
         listener = "CONTROLLER" if role == "controller" else "PLAINTEXT"
-        own = _KAFKA_REPLICATED | {
+        own = {
             "process.roles": role,
             "node.id": str(self._node_id),
             "listeners": f"{listener}://{HOST}:{self.port}",
             "advertised.listeners": f"{listener}://{HOST}:{self.port}",
             "controller.quorum.bootstrap.servers": f"{HOST}:{controller_port}",
         }
-        self.format(own, cluster_id, *(["--standalone"] if role == "controller" else []))
+        if role == "controller":
+            self.format(own, cluster_id, "--standalone", *(tls.kafka_format_flags() if tls else []))
+            return
+        # Strandline's metadata is not on a broker's volume either.
+        own["metadata.log.dir"] = str(self.directory / "metadata")
+        if tls:
+            own |= tls.kafka_properties(self._node_id, own["listeners"])
+        self.format(own, cluster_id)
 
     def pid(self) -> int | None:
         """Return the process id, or None if the process has exited."""
@@ -187,14 +217,25 @@ class _KafkaNode(Kafka):
 
 
 class KafkaCluster(Cluster):
-    """Apache Kafka in KRaft mode: one controller, three brokers."""
+    """Apache Kafka in KRaft mode: the brokers and one controller."""
 
-    def __init__(self, directory: Path, label: str, config: Mapping[str, str] | None = None) -> None:
-        self.label = label
-        settings = dict(config or {})
+    def __init__(
+        self,
+        directory: Path,
+        label: str,
+        config: Mapping[str, str] | None = None,
+        size: int = BROKERS,
+        tls: TlsListener | None = None,
+    ) -> None:
+        self.label, self.size = label, size
+        self._tls = tls
+        self._cluster_id = new_cluster_id()
+        settings = {name: str(min(count, size)) for name, count in _KAFKA_REPLICATED.items()} | dict(
+            config or {}
+        )
         self._controller = _KafkaNode(directory / "controller", label, settings, _CONTROLLER_ID)
         self._brokers = [
-            _KafkaNode(directory / f"broker-{broker}", label, settings, broker) for broker in range(BROKERS)
+            _KafkaNode(directory / f"broker-{broker}", label, settings, broker) for broker in range(size)
         ]
 
     def port(self, broker: int) -> int:
@@ -203,11 +244,11 @@ class KafkaCluster(Cluster):
 
     def start(self) -> None:
         """Format and start the controller, then the brokers."""
-        cluster_id = new_cluster_id()
         nodes = [(self._controller, "controller"), *((node, "broker") for node in self._brokers)]
         with ThreadPoolExecutor() as pool:
             for prepared in [
-                pool.submit(node.prepare_as, role, self._controller.port, cluster_id) for node, role in nodes
+                pool.submit(node.prepare_as, role, self._controller.port, self._cluster_id, self._tls)
+                for node, role in nodes
             ]:
                 prepared.result()
         self._controller.start()
@@ -238,6 +279,19 @@ class KafkaCluster(Cluster):
     def log_directory(self, broker: int, topic: str, partition: int) -> Path:
         """Return the directory with the segments of one replica."""
         return self._brokers[broker].log_directory(topic, partition)
+
+    def data_directory(self, broker: int) -> Path:
+        """See `Cluster.data_directory`."""
+        return self._brokers[broker].directory / "data"
+
+    def replace_volume(self, broker: int) -> None:
+        """See `Cluster.replace_volume`."""
+        node = self._brokers[broker]
+        node.stop()
+        shutil.rmtree(node.directory)
+        node.directory.mkdir()
+        node.prepare_as("broker", self._controller.port, self._cluster_id, self._tls)
+        node.exec()
 
     def tail(self) -> str:
         """Return the last lines of the nodes' output."""

@@ -8,12 +8,9 @@ from __future__ import annotations
 import os
 import socket
 import tempfile
-import textwrap
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from fractions import Fraction
-from ipaddress import ip_network
 from pathlib import Path
 
 from benchmarks.systems import HOST
@@ -21,7 +18,6 @@ from benchmarks.systems import HOST
 _PIECE_BYTES = 1_000_000
 """The size of a large batch, which is also about what a consumer fetches from one partition."""
 _TIMEOUT_S = 60.0
-_WAKE_UPS = 300
 
 
 def sendfile_s_per_gb(files: Sequence[Path]) -> float:
@@ -74,27 +70,6 @@ def recycle_memory(directory: Path, size_bytes: int) -> None:
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(size_bytes // _PIECE_BYTES):
             file.write(piece)
-
-
-def slowdown_after_sleep(sleep_s: float) -> float:
-    """Return how many times more CPU a short piece of Python needs after a sleep than in a tight loop.
-
-    A core that has been idle or has run another process must refill its caches and branch predictors.
-    """
-    tight_s = woken_s = 0.0
-    for _ in range(_WAKE_UPS):
-        time.sleep(sleep_s)
-        times_s = [_time_library_calls() for _ in range(10)]
-        woken_s, tight_s = woken_s + times_s[0], tight_s + times_s[-1]
-    return woken_s / tight_s
-
-
-def _time_library_calls() -> float:
-    began = time.thread_time()
-    ip_network("127.0.0.0/8").supernet()
-    textwrap.fill("a few short words", 8)
-    Fraction("3/4").limit_denominator(3)
-    return time.thread_time() - began
 
 
 def _s_per_gb(serve: Callable[[socket.socket], int], client: Callable[[socket.socket], None]) -> float:

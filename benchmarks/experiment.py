@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import statistics
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -9,7 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.clusters import Cluster, KafkaCluster, StrandlineCluster
+from benchmarks.clusters import BROKERS, Cluster, KafkaCluster, StrandlineCluster
+from benchmarks.tls_listener import TlsListener
 
 Values = dict[str, float]
 """Measured values by `Row.key`. A value that could not be measured is omitted."""
@@ -17,6 +19,15 @@ Values = dict[str, float]
 _JVM_WARM_UP_ROUNDS = 3
 _COUNTED_ROUNDS = 3
 _QUICK_DIVISOR = 10
+_QUICK_MAX_S = 3
+
+
+class IncompleteError(Exception):
+    """A long measurement failed. `values` holds the results of the loads that had finished."""
+
+    def __init__(self, values: Values) -> None:
+        super().__init__(f"only {len(values)} values were measured")
+        self.values = values
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +38,6 @@ class System:
     is_kafka: bool = False
     syncs: bool = False
     """Whether a record is acknowledged only after it is synced to disk."""
-    commit: str | None = None
-    """The earlier commit whose source the brokers run, instead of the working tree."""
 
     @property
     def flush(self) -> str:
@@ -60,6 +69,14 @@ class Chart:
 
 
 @dataclass(frozen=True, slots=True)
+class Chapter:
+    """A heading and an introduction that consecutive experiments share."""
+
+    title: str
+    introduction: str
+
+
+@dataclass(frozen=True, slots=True)
 class Workspace:
     """The resources of one measurement. The runner deletes `directory` afterwards."""
 
@@ -70,6 +87,10 @@ class Workspace:
     def scaled(self, amount: int) -> int:
         """Return the size of a load for this run."""
         return max(1, amount // _QUICK_DIVISOR) if self.quick else amount
+
+    def seconds(self, duration_s: int) -> int:
+        """Return the duration of a load for this run."""
+        return min(math.ceil(duration_s / _QUICK_DIVISOR), _QUICK_MAX_S) if self.quick else duration_s
 
     def medians(self, system: System, measure: Callable[[], Values], *, brief: bool = False) -> Values:
         """Warm the system up with `measure`, then return the median of each value over the counted rounds.
@@ -88,15 +109,28 @@ class Workspace:
             rounds.append(measure())
         return medians(rounds[warm_up:])
 
-    @contextmanager
-    def three_brokers(self, system: System, config: Mapping[str, str] | None = None) -> Iterator[Cluster]:
-        """Run a new cluster for the duration of the block. `config` holds broker settings of that system."""
-        cluster: Cluster
+    def new_cluster(
+        self,
+        system: System,
+        config: Mapping[str, str] | None = None,
+        *,
+        size: int = BROKERS,
+        tls: TlsListener | None = None,
+        options: Sequence[str] = (),
+    ) -> Cluster:
+        """Return a cluster that is not started. `config` holds broker settings, and `options` are for `strandline dev`."""
         if system.is_kafka:
             synced = {"log.flush.interval.messages": "1"} if system.syncs else {}
-            cluster = KafkaCluster(self.directory, system.label, {**synced, **(config or {})})
-        else:
-            cluster = StrandlineCluster(self.directory, system.label, system.flush, config)
+            return KafkaCluster(self.directory, system.label, {**synced, **(config or {})}, size, tls)
+        options = [*options, *(tls.strandline_options() if tls else [])]
+        return StrandlineCluster(self.directory, system.label, system.flush, config, options, size)
+
+    @contextmanager
+    def cluster(
+        self, system: System, config: Mapping[str, str] | None = None, tls: TlsListener | None = None
+    ) -> Iterator[Cluster]:
+        """Run a new cluster of three brokers for the duration of the block."""
+        cluster = self.new_cluster(system, config, tls=tls)
         try:
             cluster.start()
             yield cluster
@@ -119,6 +153,7 @@ class Experiment:
     charts: tuple[Chart, ...] = ()
     passes: int = 1
     """How often each Strandline system is measured. Every second pass reverses the order, which cancels a drift."""
+    chapter: Chapter | None = None
 
 
 def medians(rounds: Sequence[Values]) -> Values:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.systems import run_to_end
 
-_SIZE_BYTES = 32 << 30
+SIZE_BYTES = 32 << 30
 _CGROUPS = Path("/sys/fs/cgroup")
 
 
@@ -62,19 +62,26 @@ def mount(image: Path, directory: Path) -> Iterator[LimitedVolume]:
     """Mount a new ext4 file system for the duration of the block. Raises BrokerFailedError."""
     directory.mkdir(parents=True)
     with image.open("wb") as file:
-        file.truncate(_SIZE_BYTES)
-    with _loop_device(image) as lower, _loop_device(lower, "--direct-io=on") as upper:
-        run_to_end(["mkfs.ext4", "-q", str(upper)])
-        # Without barriers, a completed write counts as durable, and no sync waits for the disk that holds the image.
-        run_to_end(["mount", "-o", "nobarrier,noinit_itable", str(upper), str(directory)])
-        try:
-            yield LimitedVolume(upper, lower)
-        finally:
-            run_to_end(["umount", "--lazy", str(directory)])
+        file.truncate(SIZE_BYTES)
+    with loop_device(image) as lower, loop_device(lower, "--direct-io=on") as upper, ext4(upper, directory):
+        yield LimitedVolume(upper, lower)
 
 
 @contextmanager
-def _loop_device(backing: Path, *options: str) -> Iterator[Path]:
+def ext4(device: Path, directory: Path, *mkfs_options: str) -> Iterator[None]:
+    """Format a device, and mount it for the duration of the block."""
+    run_to_end(["mkfs.ext4", "-q", *mkfs_options, str(device)])
+    # Without barriers, a completed write counts as durable, and no sync waits for the disk that holds the image.
+    run_to_end(["mount", "-o", "nobarrier,noinit_itable", str(device), str(directory)])
+    try:
+        yield
+    finally:
+        run_to_end(["umount", "--lazy", str(directory)])
+
+
+@contextmanager
+def loop_device(backing: Path, *options: str) -> Iterator[Path]:
+    """Attach a free loop device to a file for the duration of the block."""
     device = run_to_end(["losetup", "--find", "--show", *options, str(backing)]).decode().strip()
     try:
         yield Path(device)

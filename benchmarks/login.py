@@ -11,13 +11,14 @@ import hmac
 import secrets
 import socket
 import ssl
-import struct
+from functools import cache
 from typing import NamedTuple
 
 from benchmarks import requests
 
 MECHANISM = "SCRAM-SHA-512"
 _HASH = "sha512"
+_salted_password = cache(hashlib.pbkdf2_hmac)
 
 
 class LoginRefusedError(OSError):
@@ -43,39 +44,57 @@ class Login(NamedTuple):
 
     def secure(self, plain: socket.socket) -> socket.socket:
         """Perform the TLS handshake, authenticate, and return the connection. Raises OSError."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        encrypted = context.wrap_socket(plain)
-        _ask(encrypted, requests.sasl_handshake(MECHANISM.encode()))
-        nonce = secrets.token_hex(16)
-        first = f"n={self.user},r={nonce}"
-        challenge = _token(_ask(encrypted, requests.sasl_authenticate(f"n,,{first}".encode()))).decode()
-        said = dict(part.split("=", 1) for part in challenge.split(","))
-        last = f"c=biws,r={said['r']}"
-        salted = hashlib.pbkdf2_hmac(
-            _HASH, self.password.encode(), base64.b64decode(said["s"]), int(said["i"])
-        )
-        key = hmac.digest(salted, b"Client Key", _HASH)
-        signature = hmac.digest(
-            hashlib.new(_HASH, key).digest(), f"{first},{challenge},{last}".encode(), _HASH
-        )
-        proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
-        final = f"{last},p={base64.b64encode(proof).decode()}"
-        _token(_ask(encrypted, requests.sasl_authenticate(final.encode())))
+        encrypted, scram = unverified_context().wrap_socket(plain), Scram(self)
+        response = _request(encrypted, scram.handshake())
+        response = _request(encrypted, scram.first(response))
+        scram.check(_request(encrypted, scram.final(response)))
         return encrypted
 
 
-def _ask(connection: socket.socket, request: bytes) -> bytes:
-    """Send a request, check its error code, and return the response after the correlation id."""
+class Scram:
+    """The three requests of one authentication. Each step takes the previous response without its length prefix."""
+
+    def __init__(self, login: Login) -> None:
+        self._password = login.password.encode()
+        self._first_message = f"n={login.user},r={secrets.token_hex(16)}"
+
+    def handshake(self) -> bytes:
+        """Return the request that selects the mechanism."""
+        return requests.sasl_handshake(MECHANISM.encode())
+
+    def first(self, response: bytes) -> bytes:
+        """Return the request with the user's name. Raises LoginRefusedError."""
+        self.check(response)
+        return requests.sasl_authenticate(f"n,,{self._first_message}".encode())
+
+    def final(self, response: bytes) -> bytes:
+        """Return the request with the proof. Raises LoginRefusedError."""
+        self.check(response)
+        # The challenge follows the correlation id, the error code, the error message and its own length.
+        challenge = response[requests.after_string(response, 4 + 2) + 4 :].decode()
+        fields = dict(field.split("=", 1) for field in challenge.split(","))
+        message = f"c=biws,r={fields['r']}"
+        salted = _salted_password(_HASH, self._password, base64.b64decode(fields["s"]), int(fields["i"]))
+        key = hmac.digest(salted, b"Client Key", _HASH)
+        signed = f"{self._first_message},{challenge},{message}".encode()
+        signature = hmac.digest(hashlib.new(_HASH, key).digest(), signed, _HASH)
+        proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
+        return requests.sasl_authenticate(f"{message},p={base64.b64encode(proof).decode()}".encode())
+
+    def check(self, response: bytes) -> None:
+        """Raise LoginRefusedError if the response has an error code."""
+        if response[4:6] != b"\0\0":
+            raise LoginRefusedError(f"the broker rejected the credentials: {response[6:]!r}")
+
+
+def unverified_context() -> ssl.SSLContext:
+    """Return a client's TLS context that accepts every certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def _request(connection: socket.socket, request: bytes) -> bytes:
     connection.sendall(request)
-    with connection.makefile("rb") as answers:
-        (length,) = struct.unpack(">i", answers.read(4) or b"\0\0\0\0")
-        answer = answers.read(length)[4:]
-    if answer[:2] != b"\0\0":
-        raise LoginRefusedError(f"the broker refused the login: {answer[2:]!r}")
-    return answer
-
-
-def _token(answer: bytes) -> bytes:
-    at = requests.after_string(answer, 2)
-    return answer[at + 4 :]
+    with connection.makefile("rb") as responses:
+        return responses.read(int.from_bytes(responses.read(4)))

@@ -7,9 +7,8 @@ import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
 from benchmarks import charts
-from benchmarks.experiment import FSYNC, KAFKA, KAFKA_SYNCED, REPLICATED, Chart, Experiment
+from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, Chart, Experiment
 from benchmarks.experiments import EXPERIMENTS, cloud_volume
-from benchmarks.experiments.many_clients import KAFKA_C1
 from benchmarks.results import Column, Results
 
 _TABLE_BLOCK = re.compile(r"(?<=<!-- generated: benchmarks -->\n).*?(?=<!-- end -->)", re.DOTALL)
@@ -36,15 +35,16 @@ _COMMANDS = """\
 ## Run the benchmarks
 
 Use an idle Linux machine with 30 GB of free disk space. The first seven commands update
-`benchmarks/results.json`, and `make docs` generates this page from it.
+`benchmarks/results.json`, and `make docs` generates this page from it. `--only` selects an experiment, and
+`--system` a column. `--quick` checks the setup with small loads and records nothing.
 
 | command | measures |
 |---|---|
 | `make bench` | Strandline in all sections that need no Java, except many partitions and Kubernetes |
-| `make bench-kafka` | Strandline and Kafka in turn; needs Java and Maven |
+| `make bench-kafka` | Strandline and Kafka in turn; needs Java, Maven and `openssl`, and root and `perf` for the profile |
 | `make bench-partitions` | many partitions |
 | `make e2e-lab`, then `python -m e2e.outputs --measured` | Kubernetes |
-| `python -m benchmarks.run --suite earlier` | many small clients, also on commit 863d7dfb; needs Java, root and `perf` |
+| `python -m benchmarks.run --suite disturbances` | the disturbances; needs Java, root, FUSE, loop devices and Linux 6.2 |
 | `python -m benchmarks.run --suite volume` | a volume with limited IOPS; needs Java, root and loop devices |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
@@ -54,41 +54,45 @@ Use an idle Linux machine with 30 GB of free disk space. The first seven command
 | `python -m benchmarks.regression COMMIT` | CPU per request, as a ratio to an earlier commit |
 | `python -m benchmarks.partitions_regression COMMIT` | the same for failovers and new topics, at 10,000 partitions |
 """
+_HEADLINE_LABELS = (FSYNC.label, REPLICATED.label, KAFKA.label)
 _HEADLINES = (
-    (
-        "many-clients",
-        "p99_ms",
-        REPLICATED,
-        KAFKA_C1,
-        "end-to-end p99 latency, 20 producers, 300 records/s, three replicas",
-    ),
-    ("many-clients", "cpu_ms", REPLICATED, KAFKA_C1, "CPU of three brokers under that load"),
-    (
-        "steady-state",
-        "rolling_p99_ms",
-        FSYNC,
-        KAFKA_SYNCED,
-        "p99 latency at 16 MB/s, three replicas synced to disk",
-    ),
-    (
-        "small-records",
-        "unkeyed_per_s",
-        REPLICATED,
-        KAFKA,
-        "100-byte records in batches of 9,000, three replicas",
-    ),
-    ("one-broker", "large_cpu_s_per_gb", REPLICATED, KAFKA, "broker CPU for produce, 1 MB batches"),
-    ("one-broker", "fetch_cpu_s_per_gb", REPLICATED, KAFKA, "broker CPU for fetch"),
-    ("one-broker", "rss_mb", REPLICATED, KAFKA, "broker memory under load"),
-    ("failover", "kill_median_s", REPLICATED, KAFKA, "failover after `kill -9` of a leader"),
+    ("production", "small_cores", "CPU, 20 producers, 300 records/s"),
+    ("production", "small_p99_ms", "end-to-end p99 latency under that load"),
+    ("production", "services_cores", "CPU, 20 producers, 1,000 records/s"),
+    ("production", "services_p99_ms", "end-to-end p99 latency under that load"),
+    ("production", "bulk_cores", "CPU, one producer, 5 MB/s"),
+    ("production", "bulk_p99_ms", "end-to-end p99 latency under that load"),
+    ("production", "services_rss_mb", "memory of a broker"),
+    ("overload-deep", "p99_ms", "bystander's p99 latency during a flood of requests"),
+    ("replay", "p99_ms", "bystander's p99 latency during a replay from a slow volume"),
+    ("storm", "p99_ms", "bystander's p99 latency while 2,000 clients log in"),
+    ("dirty", "p99_ms", "bystander's p99 latency while writes exceed the volume's speed"),
+    ("failover", "kill_median_s", "failover after `kill -9` of a leader"),
 )
 _FLUSH_MODES = (FSYNC.label, REPLICATED.label)
 _SIZING = (
-    ("many-clients", "cpu_ms", _FLUSH_MODES, "CPU of three brokers, one record per batch, three groups"),
+    (
+        "production",
+        "small_cores",
+        _FLUSH_MODES,
+        "CPU of three brokers with TLS, 300 one-record batches/s, three groups",
+    ),
+    (
+        "production",
+        "services_cores",
+        _FLUSH_MODES,
+        "CPU of three brokers with TLS, 1,000 one-record batches/s, three groups",
+    ),
+    (
+        "production",
+        "bulk_cores",
+        _FLUSH_MODES,
+        "CPU of three brokers with TLS, 5 MB/s from one producer, one group",
+    ),
+    ("production", "services_rss_mb", _FLUSH_MODES, "memory of a broker with TLS, few partitions"),
     ("three-brokers", "small_leader_s_per_gb", _FLUSH_MODES, "CPU of a leader, 16 KB batches"),
     ("three-brokers", "small_follower_s_per_gb", _FLUSH_MODES, "CPU of a follower, 16 KB batches"),
     ("one-broker", "fetch_cpu_s_per_gb", _FLUSH_MODES, "CPU for each consumer group, large fetches"),
-    ("one-broker", "rss_mb", _FLUSH_MODES, "memory of a broker, few partitions"),
     (
         "cloud-volume",
         "at_2000_p99_ms",
@@ -102,20 +106,20 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
     """Return the text of each generated file by its path relative to docs/. The two given pages get new tables."""
     generated = {}
     sections = [_INTRODUCTION.replace("{kafka_versions}", _kafka_versions(results))]
+    chapter = None
     for experiment in EXPERIMENTS:
-        columns = results.get(experiment.name, {})
-        parts = [
-            f"## {experiment.title}",
-            *(
-                textwrap.fill(text, _LINE_WIDTH, break_on_hyphens=False)
-                for text in experiment.method.split("\n\n")
-            ),
-        ]
-        for number, chart in enumerate(experiment.charts if columns else (), start=1):
+        if not (columns := results.get(experiment.name)):
+            continue
+        parts = []
+        if experiment.chapter and experiment.chapter != chapter:
+            parts += [f"## {experiment.chapter.title}", _wrap(experiment.chapter.introduction)]
+        chapter = experiment.chapter
+        parts += [f"{'###' if chapter else '##'} {experiment.title}", _wrap(experiment.method)]
+        for number, chart in enumerate(experiment.charts, start=1):
             path = f"images/benchmarks/{experiment.name}-{number}.svg"
             generated[path] = _draw(experiment, chart, columns)
             parts.append(f"![{chart.title}]({path})")
-        parts.append(table(experiment, columns) if columns else "No results are recorded.")
+        parts.append(table(experiment, columns))
         sections.append("\n\n".join(parts) + "\n")
     generated["benchmarks.md"] = "\n".join([*sections, _COMMANDS, _runs(results)])
     generated["../README.md"] = _TABLE_BLOCK.sub(lambda _: _headlines(results) + "\n", readme)
@@ -140,6 +144,12 @@ def format_value(value: float | None) -> str:
         return "-"
     rounded = float(f"{value:.3g}")
     return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def _wrap(text: str) -> str:
+    return "\n\n".join(
+        textwrap.fill(paragraph, _LINE_WIDTH, break_on_hyphens=False) for paragraph in text.split("\n\n")
+    )
 
 
 def _draw(experiment: Experiment, chart: Chart, columns: Mapping[str, Column]) -> str:
@@ -175,19 +185,20 @@ def _kafka_versions(results: Results) -> str:
 
 
 def _headlines(results: Results) -> str:
-    wanted = [(name, key, (ours.label, theirs.label), title) for name, key, ours, theirs, title in _HEADLINES]
-    header = ["measured", "unit", "Strandline", f"Apache Kafka {_kafka_versions(results)}"]
+    wanted = [(name, key, _HEADLINE_LABELS, title) for name, key, title in _HEADLINES]
+    versions = _kafka_versions({name: results.get(name, {}) for name, _, _ in _HEADLINES})
+    header = ["measured", "unit", "`Fsync`", "`Replicated`", f"Apache Kafka {versions}".strip()]
     return _markdown(header, _excerpt(results, wanted))
 
 
 def _excerpt(results: Results, wanted: Iterable[tuple[str, str, Sequence[str], str]]) -> list[list[str]]:
-    """Return a row for each experiment, key, labels and title whose first column has a value."""
+    """Return a row for each experiment, key, labels and title that has a value."""
     units = {(experiment.name, row.key): row.unit for experiment in EXPERIMENTS for row in experiment.rows}
     rows = []
     for name, key, labels, title in wanted:
         columns = (results.get(name, {}).get(label) for label in labels)
         values = [column.values.get(key) if column else None for column in columns]
-        if values[0] is not None:
+        if any(value is not None for value in values):
             rows.append([title, units[name, key], *map(format_value, values)])
     return rows
 

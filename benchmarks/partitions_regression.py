@@ -101,7 +101,7 @@ def main(arguments: Sequence[str]) -> None:
             ("after", REPOSITORY),
         ):
             with earlier.running_from(tree):
-                cluster = stack.enter_context(Workspace(root / name).three_brokers(System(name)))
+                cluster = stack.enter_context(Workspace(root / name).cluster(System(name)))
             assert isinstance(cluster, StrandlineCluster)
             partitions.fill(cluster, _TOPICS)
             clusters.append(cluster)

@@ -20,6 +20,7 @@ class Memory(NamedTuple):
 
 
 class _Stat(NamedTuple):
+    state: str
     parent: int
     start_ticks: int
     cpu_ticks: int
@@ -35,7 +36,7 @@ def _stat(pid: int) -> _Stat | None:
     fields = text[text.rindex(")") + 2 :].split()
     # The list starts at field 3 (state). Field 4 is ppid, 14-17 are utime, stime, cutime and cstime, and 22 is starttime.
     times = [int(field) for field in fields[11:15]]
-    return _Stat(int(fields[1]), int(fields[19]), sum(times), sum(times[:2]))
+    return _Stat(fields[0], int(fields[1]), int(fields[19]), sum(times), sum(times[:2]))
 
 
 def exists(pid: int) -> bool:
@@ -134,12 +135,17 @@ def compiler_cpu_s(pid: int) -> float:
     return total_ticks / _TICKS_PER_S
 
 
-def wake_ups(pid: int) -> int:
-    """Return how often the live threads of a process have blocked, and so have had to be woken."""
-    total = 0
-    for thread in (_PROC / str(pid) / "task").iterdir():
-        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has exited
-            total += int(
-                (thread / "status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]
-            )
-    return total
+def cpu_s_without_compiler(pids: list[int]) -> float:
+    """Return `cpu_s` less the time of JIT compiler threads."""
+    return cpu_s(pids) - sum(map(compiler_cpu_s, pids))
+
+
+def state(pid: int) -> str | None:
+    """Return the state of a process's main thread, such as "D" while it waits for a disk, or None if it is gone."""
+    stat = _stat(pid)
+    return stat.state if stat else None
+
+
+def written_bytes(pid: int) -> int:
+    """Return the bytes that a process has written to files on disks, including those still in the page cache."""
+    return int((_PROC / str(pid) / "io").read_text().partition("\nwrite_bytes:")[2].split()[0])

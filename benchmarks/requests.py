@@ -15,7 +15,7 @@ import crc32c
 CLIENT_ID = b"strandline-benchmark"
 
 _PRODUCE, _FETCH, _METADATA, _CREATE_TOPICS, _ALTER_REASSIGNMENTS = 0, 1, 3, 19, 45
-_SASL_HANDSHAKE, _SASL_AUTHENTICATE = 17, 36
+_SASL_HANDSHAKE, _API_VERSIONS, _SASL_AUTHENTICATE = 17, 18, 36
 _PRODUCE_VERSION = 9  # flexible, with topic names, as librdkafka and kafka-python send it
 _PRODUCE_TO_MANY_VERSION = 3  # the oldest one
 _FETCH_VERSION = 11  # the last version that is not flexible; topic ids start with version 13
@@ -85,18 +85,23 @@ def produce(topic: bytes, partition: int, data: bytes, correlation_id: int) -> b
     return _framed(_PRODUCE, _PRODUCE_VERSION, correlation_id, body, flexible=True)
 
 
-def produce_to_many(topics: Mapping[str, Sequence[int]], data: bytes, correlation_id: int) -> bytes:
-    """Return a framed Produce v3 request with acks=all and the same batch for each partition."""
+def produce_to_many(
+    topics: Mapping[str, Sequence[int]],
+    data: bytes,
+    correlation_id: int,
+    version: int = _PRODUCE_TO_MANY_VERSION,
+) -> bytes:
+    """Return a framed Produce request (v3 to v8) with acks=all and the same batch for each partition."""
     body = bytearray(struct.pack(">hhii", -1, -1, _REQUEST_TIMEOUT_MS, len(topics)))
     for topic, partitions in topics.items():
         body += _string(topic.encode()) + struct.pack(">i", len(partitions))
         for partition in partitions:
             body += struct.pack(">ii", partition, len(data)) + data
-    return _framed(_PRODUCE, _PRODUCE_TO_MANY_VERSION, correlation_id, bytes(body))
+    return _framed(_PRODUCE, version, correlation_id, bytes(body))
 
 
 def produced_to_many(frame: bytes) -> Iterator[tuple[str, int, int]]:
-    """Yield (topic, partition, error code) for each row of the response."""
+    """Yield (topic, partition, error code) for each row of a v3 response."""
     (topics,) = struct.unpack_from(">i", frame, 4)
     at = 8
     for _ in range(topics):
@@ -221,6 +226,11 @@ def create_topic_error(frame: bytes) -> tuple[int, str]:
     at = after_string(frame, 4 + 4 + 4)
     code, length = struct.unpack_from(">hh", frame, at)
     return code, frame[at + 4 : at + 4 + max(length, 0)].decode(errors="replace")
+
+
+def api_versions() -> bytes:
+    """Return a framed ApiVersions v0 request."""
+    return _framed(_API_VERSIONS, 0, 0, b"")
 
 
 def sasl_handshake(mechanism: bytes) -> bytes:

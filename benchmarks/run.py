@@ -1,6 +1,7 @@
 """Runs the benchmarks, prints their tables, and records the values in benchmarks/results.json.
 
-Each system is measured alone, on a new cluster. docs/benchmarks.md describes the experiments.
+Each system is measured alone, on a new cluster, and is recorded as soon as it is finished.
+docs/benchmarks.md describes the experiments.
 """
 
 from __future__ import annotations
@@ -10,34 +11,29 @@ import itertools
 import shlex
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack, nullcontext
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks import earlier, environment, page, results
-from benchmarks.experiment import Experiment, System, Values, Workspace, medians
+from benchmarks.experiment import Experiment, IncompleteError, System, Values, Workspace, medians
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
-from benchmarks.load import LoadError
-from benchmarks.raw_client import RequestFailedError
-from benchmarks.systems import BrokerFailedError
 
-_SUITES = ("main", "kafka", "earlier", "volume", "partitions")
+_SUITES = ("main", "kafka", "disturbances", "volume", "partitions")
 _NEEDED_BYTES = 30_000_000_000
-_FAILURES = (
-    BrokerFailedError,
-    KafkaUnavailableError,
-    LoadError,
-    RequestFailedError,
-    OSError,
-    subprocess.SubprocessError,
-)
 
 Plan = list[tuple[Experiment, System]]
+
+
+class _Outcome(NamedTuple):
+    values: Values
+    has_failed: bool
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -60,13 +56,19 @@ def main(arguments: Sequence[str]) -> int:
         print(error, file=sys.stderr)
         return 2
     run = environment.this_run(shlex.join(["python", "-m", "benchmarks.run", *arguments]), options.dir)
-    measured, failures = _measure_all(plan, run, options)
+    measured: results.Results = {}
+    failures = 0
+    for experiment, system, outcome in _measure_all(plan, options):
+        failures += outcome.has_failed
+        if outcome.values:
+            column = results.Column(run, outcome.values)
+            measured.setdefault(experiment.name, {})[system.label] = column
+            if not (options.quick or options.commit or options.passes or options.no_record):
+                results.record({experiment.name: {system.label: column}})
     print(f"\n{options.commit or run.commit} on {run.machine}")
     for experiment in EXPERIMENTS:
         if experiment.name in measured:
             print(f"\n## {experiment.title}\n\n{page.table(experiment, measured[experiment.name])}")
-    if not (options.quick or options.commit or options.passes or options.no_record):
-        results.record(measured)
     return 1 if failures else 0
 
 
@@ -95,38 +97,37 @@ def alternate(plan: Plan, passes: int | None = None) -> Plan:
     return order
 
 
-def _measure_all(plan: Plan, run: results.Run, options: argparse.Namespace) -> tuple[results.Results, int]:
-    passes: dict[tuple[str, str], list[Values]] = {}
-    failed: set[tuple[str, str]] = set()
+def _measure_all(plan: Plan, options: argparse.Namespace) -> Iterator[tuple[Experiment, System, _Outcome]]:
+    """Yield the medians of each system after its last pass."""
+    order = alternate(plan, 1 if options.quick else options.passes)
+    passes: dict[tuple[str, System], list[_Outcome]] = {}
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=options.dir)))
-        workspace = Workspace(root / "cluster", quick=options.quick)
-        commits = {system.commit or options.commit for _, system in plan} - {None}
-        trees = {commit: stack.enter_context(earlier.checkout(commit)) for commit in commits}
-        for experiment, system in alternate(plan, 1 if options.quick else options.passes):
-            assert experiment.measure is not None
-            tree = trees.get(system.commit or options.commit)
-            began = time.monotonic()
-            try:
-                with earlier.running_from(tree) if tree else nullcontext():
-                    values = experiment.measure(system, workspace)
-            except _FAILURES as error:
-                failed.add((experiment.name, system.label))
-                print(f"FAILED: {experiment.name}, {system.label}: {error}", file=sys.stderr, flush=True)
-                continue
-            finally:
-                shutil.rmtree(workspace.directory, ignore_errors=True)
-            outcome = f"{time.monotonic() - began:.0f} s" if values else "SKIPPED, not configured"
-            print(f"{experiment.name}, {system.label}: {outcome}", flush=True)
-            if values:
-                passes.setdefault((experiment.name, system.label), []).append(values)
-            if experiment.passes > 1:  # The table hides how far the passes differ.
-                print(" ", *(f"{key}={value:.4g}" for key, value in values.items()), flush=True)
-    measured: results.Results = {}
-    for (name, label), found in passes.items():
-        if (name, label) not in failed:
-            measured.setdefault(name, {})[label] = results.Column(run, medians(found))
-    return measured, len(failed)
+        if options.commit:
+            stack.enter_context(earlier.running_from(stack.enter_context(earlier.checkout(options.commit))))
+        for number, (experiment, system) in enumerate(order):
+            outcomes = passes.setdefault((experiment.name, system), [])
+            outcomes.append(_measure(experiment, system, Workspace(root / str(number), quick=options.quick)))
+            if len(outcomes) == order.count((experiment, system)):
+                values = medians([outcome.values for outcome in outcomes])
+                yield experiment, system, _Outcome(values, any(outcome.has_failed for outcome in outcomes))
+
+
+def _measure(experiment: Experiment, system: System, workspace: Workspace) -> _Outcome:
+    assert experiment.measure is not None
+    began = time.monotonic()
+    try:
+        outcome = _Outcome(experiment.measure(system, workspace), has_failed=False)
+        status = "finished" if outcome.values else "SKIPPED, not configured,"
+    except Exception as error:  # noqa: BLE001 - one failure must not cost the other measurements
+        traceback.print_exc()
+        outcome = _Outcome(error.values if isinstance(error, IncompleteError) else {}, has_failed=True)
+        status = "FAILED"
+    finally:
+        shutil.rmtree(workspace.directory, ignore_errors=True)
+    print(f"{experiment.name}, {system.label}: {status} after {time.monotonic() - began:.0f} s")
+    print(" ", *(f"{key}={value:.4g}" for key, value in outcome.values.items()), flush=True)
+    return outcome
 
 
 def _parser() -> argparse.ArgumentParser:

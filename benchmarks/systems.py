@@ -322,7 +322,8 @@ class Kafka(Broker):
         self._properties.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
         # fmt: off
         run_to_end(java_command("kafka.tools.StorageTool",
-                                ["format", "-t", cluster_id, "-c", str(self._properties), *flags], version=self.version))
+                                ["format", f"--cluster-id={cluster_id}", "-c", str(self._properties), *flags],
+                                jvm=("-Xmx256M", "-XX:TieredStopAtLevel=1"), version=self.version))
         # fmt: on
 
     def _command(self) -> list[str]:

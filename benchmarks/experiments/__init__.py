@@ -1,16 +1,17 @@
-"""The experiments, in the order of docs/benchmarks.md. Each module defines one `EXPERIMENT`."""
+"""The experiments, in the order of docs/benchmarks.md."""
 
 from benchmarks.experiments import (
     cloud_volume,
     cold_reads,
     compacted_uploads,
+    disturbances,
     failover,
     kubernetes,
     large_group,
-    many_clients,
     mirror,
     one_broker,
     partitions,
+    production,
     restore_points,
     scale_down,
     share_groups,
@@ -20,25 +21,23 @@ from benchmarks.experiments import (
     validation,
 )
 
-EXPERIMENTS = tuple(
-    module.EXPERIMENT
-    for module in (
-        many_clients,
-        cloud_volume,
-        steady_state,
-        one_broker,
-        three_brokers,
-        small_records,
-        validation,
-        share_groups,
-        failover,
-        scale_down,
-        cold_reads,
-        compacted_uploads,
-        restore_points,
-        mirror,
-        partitions,
-        large_group,
-        kubernetes,
-    )
+EXPERIMENTS = (
+    production.EXPERIMENT,
+    *disturbances.EXPERIMENTS,
+    cloud_volume.EXPERIMENT,
+    steady_state.EXPERIMENT,
+    one_broker.EXPERIMENT,
+    three_brokers.EXPERIMENT,
+    small_records.EXPERIMENT,
+    validation.EXPERIMENT,
+    share_groups.EXPERIMENT,
+    failover.EXPERIMENT,
+    scale_down.EXPERIMENT,
+    cold_reads.EXPERIMENT,
+    compacted_uploads.EXPERIMENT,
+    restore_points.EXPERIMENT,
+    mirror.EXPERIMENT,
+    partitions.EXPERIMENT,
+    large_group.EXPERIMENT,
+    kubernetes.EXPERIMENT,
 )

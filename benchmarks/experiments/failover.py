@@ -24,7 +24,7 @@ _MIN_AGE_S = 11.0
 
 def measure(system: System, workspace: Workspace) -> Values:
     """Restart, kill and pause the brokers of one cluster under a light load."""
-    with workspace.three_brokers(system) as cluster:
+    with workspace.cluster(system) as cluster:
         topics.create(cluster, _TOPIC, _PARTITIONS)
         with SteadyLoad(cluster.bootstrap, _TOPIC, _PARTITIONS, interval_s=_INTERVAL_S) as load:
             values = _rolling_restart(cluster, load)

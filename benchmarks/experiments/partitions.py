@@ -55,7 +55,7 @@ def measure(system: System, workspace: Workspace) -> Values:
     """Fill a cluster with the column's number of partitions, then measure it idle, growing, failing and restarting."""
     partitions = workspace.scaled(_SIZES[system])
     names = [f"events-{number}" for number in range(partitions // PER_TOPIC)]
-    with workspace.three_brokers(system) as cluster:
+    with workspace.cluster(system) as cluster:
         assert isinstance(cluster, StrandlineCluster)
         started_at = time.monotonic()
         fill(cluster, names)

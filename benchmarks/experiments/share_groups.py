@@ -44,7 +44,7 @@ def measure(system: System, workspace: Workspace) -> Values:
     if system.is_kafka:
         config["group.share.min.heartbeat.interval.ms"] = _HEARTBEAT_MS
     rounds = itertools.count()
-    with workspace.three_brokers(system, config) as cluster:
+    with workspace.cluster(system, config) as cluster:
         for load in _LOADS:
             topics.create(cluster, load.topic, BROKERS)
             batches = _SURPLUS * workspace.scaled(load.fetches_per_member) * _MEMBERS // BROKERS

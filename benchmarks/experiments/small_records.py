@@ -28,7 +28,7 @@ _MIN_SHARE_OF_RATE = 0.9
 def measure(system: System, workspace: Workspace) -> Values:
     """Measure both kinds of producer on one cluster."""
     values: Values = {}
-    with workspace.three_brokers(system) as cluster:
+    with workspace.cluster(system) as cluster:
         topics.create(cluster, batch_load.TOPIC.decode(), batch_load.PARTITIONS)
         for name, keyed in (("unkeyed", False), ("keyed", True)):
             run = partial(_round, cluster, workspace.scaled(_RECORDS), keyed=keyed)

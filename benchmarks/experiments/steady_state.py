@@ -74,7 +74,7 @@ def measure(system: System, workspace: Workspace) -> Values:
 def _cluster(system: System, workspace: Workspace) -> Iterator[Cluster]:
     if system.is_kafka:
         config = {"log.retention.check.interval.ms": "1000", "log.initial.task.delay.ms": "1000"}
-        with workspace.three_brokers(system, config) as cluster:
+        with workspace.cluster(system, config) as cluster:
             yield cluster
         return
     with buckets.in_memory() as bucket:

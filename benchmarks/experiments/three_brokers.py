@@ -21,7 +21,7 @@ def measure(system: System, workspace: Workspace) -> Values:
     """Run every load in rounds on one cluster, with a new topic for each round."""
     config = {"inter_broker_encryption": "true"} if system == ENCRYPTED else {}
     rounds = itertools.count()
-    with workspace.three_brokers(system, config) as cluster:
+    with workspace.cluster(system, config) as cluster:
         return workspace.medians(system, lambda: _round(cluster, workspace, f"load-{next(rounds)}"))
 
 

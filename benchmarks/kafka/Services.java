@@ -22,19 +22,20 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * Producers and consumer groups with default settings, driven by benchmarks/java_clients.py.
  *
- * <p>Arguments: BOOTSTRAP TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES. The program prints "ready" when the
- * groups are stable. Each input line "RECORDS PER_SECOND LINGER_MS" then sends records at random times, waits until
+ * <p>Arguments: BOOTSTRAP TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES [CERTIFICATE]. With a certificate, the
+ * clients use TLS. The program prints "ready" when the groups are stable.
+ *
+ * <p>Each input line "RECORDS PER_SECOND" then sends records at random times, waits until
  * every group has them, and prints their latencies in microseconds. A latency starts when its record is due, so a
  * stalled producer cannot hide a delay. Any failure ends the program.
  */
 public class Services {
     private static final long TIMEOUT_S = 90;
-    private static final String DEFAULT_LINGER = "default";
 
     /** The deliveries of one input line. Each group receives each record once. */
     private record Deliveries(CountDownLatch missing, List<Long> latenciesUs) {}
 
-    private final String bootstrap;
+    private final Map<String, Object> connection = new HashMap<>();
     private final String topic;
     private final int partitions;
     private final int producerCount;
@@ -42,29 +43,33 @@ public class Services {
     private final int members;
     private final int valueBytes;
     private final Random random = new Random(1);
-    private final Map<String, List<KafkaProducer<byte[], byte[]>>> producersByLinger = new HashMap<>();
+    private final List<KafkaProducer<byte[], byte[]>> producers = new ArrayList<>();
     private final Map<Thread, Integer> assignedPartitions = new ConcurrentHashMap<>();
     private volatile Deliveries deliveries;
 
     private Services(String[] arguments) {
-        bootstrap = arguments[0];
+        connection.put("bootstrap.servers", arguments[0]);
         topic = arguments[1];
         partitions = Integer.parseInt(arguments[2]);
         producerCount = Integer.parseInt(arguments[3]);
         groups = Integer.parseInt(arguments[4]);
         members = Integer.parseInt(arguments[5]);
         valueBytes = Integer.parseInt(arguments[6]);
+        if (arguments.length > 7) {
+            connection.putAll(Map.of("security.protocol", "SSL", "ssl.truststore.type", "PEM", "ssl.truststore.location", arguments[7]));
+        }
     }
 
     public static void main(String[] arguments) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(error));
         Services services = new Services(arguments);
         services.joinGroups();
+        services.connectProducers();
         System.out.println("ready");
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             String[] words = line.split(" ");
-            List<Long> latenciesUs = services.send(Integer.parseInt(words[0]), Integer.parseInt(words[1]), words[2]);
+            List<Long> latenciesUs = services.send(Integer.parseInt(words[0]), Integer.parseInt(words[1]));
             System.out.println(latenciesUs.stream().map(String::valueOf).collect(Collectors.joining(" ")));
         }
         Runtime.getRuntime().halt(0);
@@ -88,8 +93,9 @@ public class Services {
     }
 
     private void consume(String group) {
+        Map<String, Object> settings = new HashMap<>(connection);
         // With the default of "latest", a member could skip records that arrive while it looks up its offsets.
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", group, "auto.offset.reset", "earliest");
+        settings.putAll(Map.of("group.id", group, "auto.offset.reset", "earliest"));
         KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
         consumer.subscribe(List.of(topic));
         while (true) {
@@ -106,19 +112,14 @@ public class Services {
         }
     }
 
-    private List<KafkaProducer<byte[], byte[]>> newProducers(String lingerMs) {
-        Map<String, Object> settings = new HashMap<>(Map.of("bootstrap.servers", bootstrap));
-        if (!lingerMs.equals(DEFAULT_LINGER)) settings.put("linger.ms", lingerMs);
-        List<KafkaProducer<byte[], byte[]>> producers = new ArrayList<>();
+    private void connectProducers() {
         while (producers.size() < producerCount) {
-            producers.add(new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer()));
+            producers.add(new KafkaProducer<>(connection, new ByteArraySerializer(), new ByteArraySerializer()));
         }
         producers.forEach(producer -> producer.partitionsFor(topic));
-        return producers;
     }
 
-    private List<Long> send(int records, int perSecond, String lingerMs) throws InterruptedException {
-        List<KafkaProducer<byte[], byte[]>> producers = producersByLinger.computeIfAbsent(lingerMs, this::newProducers);
+    private List<Long> send(int records, int perSecond) throws InterruptedException {
         deliveries = new Deliveries(new CountDownLatch(records * groups), new ArrayList<>());
         System.gc(); // empties the young generation, so that no collection pauses the clients during a short load
         long due = System.nanoTime();

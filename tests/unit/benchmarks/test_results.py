@@ -5,8 +5,8 @@ from __future__ import annotations
 from xml.etree import ElementTree
 
 import pytest
-from benchmarks import page, results
-from benchmarks.experiment import medians, percentile
+from benchmarks import environment, page, results, run
+from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, Experiment, IncompleteError, medians, percentile
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.results import Column, Run
 from benchmarks.run import alternate, plan_run
@@ -43,10 +43,14 @@ def test_page_chart_and_readme_show_the_recorded_values():
         "Strandline Replicated": Column(HERE, {"large_cpu_s_per_gb": 0.8123, "rss_mb": 70}),
         "Kafka": Column(HERE, {"large_cpu_s_per_gb": 1.5}),
     }
-    files = page.files({"one-broker": columns}, README, README)
+    files = page.files(
+        {"one-broker": columns, "production": {"Kafka": Column(ELSEWHERE, {"small_cores": 0.5})}},
+        README,
+        README,
+    )
     assert "| produce, 1 MB batches: CPU | s/GB | 0.812 | 1.5 |" in files["benchmarks.md"]
     assert "| One broker | `make bench` | abc1234 | 2026-01-01 | this machine |" in files["benchmarks.md"]
-    assert "| broker memory under load | MB | 70 | - |\n<!-- end -->\nafter" in files["../README.md"]
+    assert "300 records/s | cores | - | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
     assert {"0.812", "1.5"} <= set(
         ElementTree.fromstring(files["images/benchmarks/one-broker-1.svg"]).itertext()
@@ -55,12 +59,47 @@ def test_page_chart_and_readme_show_the_recorded_values():
 
 def test_the_sizing_guide_has_a_column_for_each_flush_mode():
     columns = {
-        "Strandline Replicated": Column(HERE, {"cpu_ms": 1}),
-        "Strandline Fsync": Column(HERE, {"cpu_ms": 2}),
+        "Strandline Replicated": Column(HERE, {"small_cores": 1}),
+        "Strandline Fsync": Column(HERE, {"small_cores": 2}),
     }
-    guide = page.files({"many-clients": columns}, README, README)["guides/sizing.md"]
+    guide = page.files({"production": columns}, README, README)["guides/sizing.md"]
     assert "| `Fsync` | `Replicated` |" in guide
-    assert "| ms/record | 2 | 1 |\n<!-- end -->\nafter" in guide
+    assert "| cores | 2 | 1 |\n<!-- end -->\nafter" in guide
+
+
+def test_only_measured_experiments_have_a_section():
+    columns = {"Kafka": Column(HERE, {"p99_ms": 1})}
+    text = page.files({"replay": columns, "storm": columns}, README, README)["benchmarks.md"]
+    headings = [line for line in text.splitlines() if line.startswith("##")]
+    assert headings == [
+        "## Disturbances",
+        "### Replay from the volume",
+        "### Login storm",
+        "## Run the benchmarks",
+    ]
+
+
+@pytest.mark.parametrize(("flags", "expected"), [([], [FSYNC.label, KAFKA.label]), (["--quick"], [])])
+def test_a_failure_loses_no_other_result_and_a_quick_run_records_nothing(
+    monkeypatch, tmp_path, flags, expected
+):
+    def measure(system, _workspace):
+        if system == REPLICATED:
+            raise ZeroDivisionError
+        if system == FSYNC:
+            raise IncompleteError({"cores": 1})
+        return {"cores": 2}
+
+    recorded = []
+    experiment = Experiment("test", "Test", "", (), measure, {"main": (REPLICATED, FSYNC, KAFKA)})
+    monkeypatch.setattr(run, "EXPERIMENTS", [experiment])
+    monkeypatch.setattr(run, "ensure_jars", lambda: None)
+    monkeypatch.setattr(run.signal, "signal", lambda *_: None)
+    for name in ("require_disk", "require_space", "this_run"):
+        monkeypatch.setattr(environment, name, lambda *_: HERE)
+    monkeypatch.setattr(results, "record", lambda measured: recorded.extend(measured["test"]))
+    assert run.main(["--dir", str(tmp_path), *flags]) == 1
+    assert recorded == expected
 
 
 def test_every_recorded_value_has_a_row():
@@ -76,14 +115,11 @@ def test_a_system_in_two_suites_is_measured_once():
 
 
 def test_the_second_pass_reverses_the_order_and_omits_kafka():
-    plan = plan_run(["kafka"], ["many-clients", "failover"], None)
+    plan = plan_run(["kafka"], ["one-broker", "failover"], None)
     assert [
         (experiment.name, system.label.removeprefix("Strandline ")) for experiment, system in alternate(plan)
     ] == [
-        *(
-            ("many-clients", label)
-            for label in ("Replicated", "Fsync", "Kafka, C1 only", "Fsync", "Replicated")
-        ),
+        *(("one-broker", label) for label in ("Replicated", "Kafka", "Replicated")),
         *(("failover", label) for label in ("Replicated", "Kafka")),
     ]
     assert alternate(plan, passes=1) == plan
