@@ -57,7 +57,11 @@ def apply(kube, namespace, bucket, retention, **spec):
     objects[0]["spec"] |= spec | {
         "authorization": {"type": "simple", "superUsers": ["ANONYMOUS"]},
         "config": {"offsets.topic.num.partitions": 3},
-        "brokerConfig": {"tiering_restore_point_interval_ms": 5000, "log.retention.check.interval.ms": 1000},
+        "brokerConfig": {
+            "default_replication_factor": 3,
+            "tiering_restore_point_interval_ms": 5000,
+            "log.retention.check.interval.ms": 1000,
+        },
     }
     for name, config in (("orders", {"retention.ms": retention}), ("payments", {})):
         objects.append(topic(NAME) | {"metadata": {"name": name}})
