@@ -1,5 +1,8 @@
 """Sends the console's requests to Kafka's admin API, and returns the types of `results`.
 
+A partition's *range* is its offsets from the log start to the end. A range can hold fewer records than offsets, because
+of transaction markers and compaction, so small ranges are counted by reading them.
+
 The methods block and are thread-safe.
 """
 
@@ -10,7 +13,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -35,7 +38,7 @@ from strandline_cli.console.results import (
 )
 
 if TYPE_CHECKING:
-    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.admin import AdminClient, ClusterMetadata, TopicMetadata  # type: ignore[attr-defined]
 
 MAX_GROUPS: Final = 1_000
 """Groups whose members and lag are listed, in order of name. The others are listed with their state only."""
@@ -56,7 +59,7 @@ class Queries:
         self._lock = threading.Lock()
         self._counts: dict[tuple[Partition, range], int] = {}
         self._counts_expire_at = 0.0
-        self._topics: Mapping[str, Any] = {}
+        self._latest_topics: Mapping[str, TopicMetadata] = {}
 
     @property
     def username(self) -> str | None:
@@ -88,7 +91,7 @@ class Queries:
         assert self._protocol is not None, "connected"
         return AllGroups(target, admin, self._protocol)
 
-    def _metadata(self) -> Any:
+    def _metadata(self) -> ClusterMetadata:
         from confluent_kafka import KafkaException
 
         target, admin = self.connect()
@@ -102,7 +105,7 @@ class Queries:
     def overview(self) -> ClusterSummary:
         """Return the brokers, and the leaders of all topics that the user may describe."""
         metadata = self._metadata()
-        self._topics = metadata.topics
+        self._latest_topics = metadata.topics
         target, admin = self.connect()
         is_restricted = not metadata.topics and not is_permitted_on_cluster(admin, "CREATE")
         server = (target.server or "").partition(",")[0]
@@ -131,9 +134,9 @@ class Queries:
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of records of each topic whose offsets are all known."""
         # The browser polls the overview, so this is recent. Listing thousands of topics again would be slow.
-        known = self._topics or self._metadata().topics
+        topic_metadata = self._latest_topics or self._metadata().topics
         _, admin = self.connect()
-        ranges = topics.topic_ranges(admin, known, names[:MAX_COUNTED_TOPICS], _METADATA_TIMEOUT_S)
+        ranges = topics.topic_ranges(admin, topic_metadata, names[:MAX_COUNTED_TOPICS], _METADATA_TIMEOUT_S)
         totals: Counter[str] = Counter()
         for (name, _number), count in self._count(ranges).items():
             totals[name] += count
@@ -144,13 +147,13 @@ class Queries:
         if time.monotonic() > self._counts_expire_at or len(self._counts) > _MAX_CACHED_COUNTS:
             self._counts, self._counts_expire_at = {}, time.monotonic() + _COUNT_CACHE_S
         cache = self._counts
-        missing = {
+        uncached = {
             partition: offsets
             for partition, offsets in ranges.items()
             if 0 < len(offsets) <= topics.MAX_COUNTED_OFFSETS and (partition, offsets) not in cache
         }
-        counted = topics.count_ranges(*self.connect(), missing)
-        cache.update({(partition, missing[partition]): count for partition, count in counted.items()})
+        counted = topics.count_ranges(*self.connect(), uncached)
+        cache.update({(partition, uncached[partition]): count for partition, count in counted.items()})
         return {
             partition: cache.get((partition, offsets), len(offsets)) for partition, offsets in ranges.items()
         }
