@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeAlias, cast
 
 from strandline_broker.coordinator.slot import M, Phase, Slot
@@ -85,7 +84,7 @@ async def replay_log(
     pause = _Pause()
     offset, end = log.start_offset, log.end_offset
     while offset < end:
-        part = await log.when_cached(partial(log.read, offset, CHUNK_BYTES, end, min_one_batch=True))
+        part = await log.read_for_task(offset, CHUNK_BYTES, end)
         if part is None:
             break  # compaction removed the rest
         data = memoryview(cast("bytes", await run_blocking(part.read)))

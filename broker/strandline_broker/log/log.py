@@ -984,13 +984,15 @@ class Log:
     # -- reads -----------------------------------------------------------------------------------------------
 
     def read(
-        self, offset: int, max_bytes: int, upper_offset: int, *, min_one_batch: bool
+        self, offset: int, max_bytes: int, upper_offset: int, *, min_one_batch: bool, to_send: bool = True
     ) -> FileSlice | None:
         """Return up to `max_bytes` of whole batches, from the batch that contains `offset` to below `upper_offset`.
 
         With `min_one_batch`, the first batch is returned even if it exceeds `max_bytes`. Returns None if no records are
         available or the first batch does not fit. Raises KafkaError with OFFSET_OUT_OF_RANGE, or with CORRUPT_MESSAGE and
         the file position. Inside `with cold_reads:`, the range is in the page cache, or ColdRead is raised.
+
+        A read `to_send` in a response also returns None while file descriptors are short, because the client fetches again.
         """
         shared = self.active.shared_read
         if (
@@ -1033,19 +1035,25 @@ class Log:
                     segment.remember(header.next_offset, start + length)
             elif length <= 0:
                 return None
-            elif length <= MAX_SHARED_READ_BYTES and segment is self.active:
+            elif length <= MAX_SHARED_READ_BYTES and segment is self.active and to_send:
                 return segment.share_read(offset, upper_offset, start, length)
-            records = FileSlice(segment.file_to_send, start, length)
+            file = segment.file_to_send if to_send else None
             segment.require_cached(start, length)
+            return FileSlice(file or segment.file, start, length)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
         except OSError as error:
-            if is_out_of_descriptors(error):
-                return None  # other responses hold all descriptors; the client will fetch again
+            if to_send and is_out_of_descriptors(error):
+                return None
             if error.errno == errno.EIO:
                 self.report_damage(offset)
             raise self._storage_error(error) from error
-        return records
+
+    async def read_for_task(self, offset: int, max_bytes: int, upper_offset: int) -> FileSlice | None:
+        """Like `read`, for the broker's own use. It waits for the disk, and returns None only if there are no records."""
+        return await self.when_cached(
+            partial(self.read, offset, max_bytes, upper_offset, min_one_batch=True, to_send=False)
+        )
 
     def _end_before_damage(self, segment: Segment, start: int, end: int) -> int:
         """Return where a read of `[start, end)` must stop. Raises KafkaError if its first batch is damaged."""

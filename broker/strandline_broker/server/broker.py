@@ -730,7 +730,7 @@ class Broker:
         self.logs.cold_reads.advance_tick()
         self.storage.set_stalled(is_stalled)
         if is_stalled:
-            self.problems.report(Kind.DISK_STALLED, "a write to the volume has missed its deadline")
+            self.problems.report(Kind.DISK_STALLED, "a read or write of the volume has missed its deadline")
             # The cluster state that ends an epoch cannot be saved, and producers would wait for this broker meanwhile.
             self.replicas.resign_deposed()
         else:

@@ -38,7 +38,7 @@ async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
     offset = min(log.end_offset, remote.end_offset) - 1
     if offset < max(log.start_offset, remote.log_start):
         return False
-    on_disk = await log.when_cached(lambda: log.read(offset, 1, log.end_offset, min_one_batch=True))
+    on_disk = await log.read_for_task(offset, 1, log.end_offset)
     if on_disk is None:
         return False
     local = read_header(on_disk.read(), 0)

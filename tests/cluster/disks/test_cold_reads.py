@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+from unittest.mock import Mock
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk, SimFile
 from tests.harness.in_process import now, run, until
-from tests.harness.raw_client import FETCH_V, fetch, row, values
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, fetch, produce, row, values
 from tests.harness.trio import TOPIC, trio
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.coordinator.loading import replay_log
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.problems import Kind
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch
 
 TEXTS = [bytes([number]) * 50_000 for number in range(6)]
 
@@ -114,9 +117,38 @@ def test_a_read_that_hangs_fails_its_fetch_and_moves_the_leadership(tmp_path):
             assert (await reading).error_code == ErrorCode.KAFKA_STORAGE_ERROR
             await until(lambda: three.leader() not in (leader, None))
             assert now() - began < 8
-            assert Kind.DISK_STALLED in [problem.kind for problem in leader.problems]
+            (stall,) = [problem for problem in leader.problems if problem.kind is Kind.DISK_STALLED]
+            assert "a read" in str(stall)
             assert await three.read(three.leader()) == TEXTS
             leader.pools["log-reads"].resume()
             await three.in_sync(3)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("shortage", ["responses", "process"])
+def test_a_shortage_of_descriptors_never_shortens_a_coordinators_replay(tmp_path, monkeypatch, shortage):
+    async def run_blocking(job):
+        return job()
+
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=3, config={"retention.ms": "-1"})
+            leader = await three.in_sync(3)
+            log, machine = leader.replicas.find(TOPIC, 0).log, Mock()
+            commit = bytes(build_batch([Record(0, 1, b"group", b"offset")]))
+            async with three.client(leader) as client:
+                await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: commit}))
+            assert log.roll(log.now_ms)
+            await asyncio.sleep(2.5)
+            log.segments[0].forget_files()
+            replay = replay_log(log, machine, run_blocking=run_blocking, is_current=lambda: True)
+            if shortage == "responses":
+                monkeypatch.setattr(SimDisk, "open_files", 1 << 30)
+                assert await leader.process.spawn(replay) == machine.replay.call_count == 1
+            else:
+                log.disk.fail_next("open", errno.EMFILE, path_part=log.segments[0].path, times=2)
+                with pytest.raises(KafkaError):
+                    await replay
 
     run(scenario())
