@@ -119,7 +119,13 @@ class RemoteReads:
     def has_room(self, max_bytes: int) -> bool:
         """Whether a further result fits beside the cached and expected ones. A quarter is left for fetches' first reads."""
         expected_bytes = self._cached_bytes + self._open_bytes + min(max_bytes, MAX_READ_BYTES)
-        return expected_bytes <= self._max_cached_bytes * 3 // 4
+        excess_bytes = expected_bytes - self._max_cached_bytes * 3 // 4
+        # Expired results do not count. Only a new result drops them, so they could otherwise prevent their own removal.
+        for read in self._cached.values():
+            if excess_bytes <= 0 or self._clock.monotonic() - read.ended_at <= CACHE_TTL_S:
+                break
+            excess_bytes -= self._counted_bytes(read)
+        return excess_bytes <= 0
 
     def get_or_start(
         self, partition: Partition, remote: RemoteLog, offset: int, max_bytes: int, *, may_start: bool

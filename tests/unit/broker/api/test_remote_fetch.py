@@ -82,6 +82,21 @@ def test_uncollected_results_stop_optional_reads_but_not_the_first_read_of_a_fet
     scenario(test)
 
 
+def test_abandoned_results_stop_optional_reads_only_until_they_expire() -> None:
+    async def test(broker: Broker, consumer: Consumer) -> None:
+        reads = broker.handler.remote_reads
+        consumer.fetch({0: 1})
+        await settle()
+        consumer.turn(MAX_WAIT_MS / 1000)
+        await broker.remote.answer(bytes(remote_reads.MAX_CACHED_BYTES))
+        consumer.turn(remote_reads.CACHE_TTL_S - 1)
+        assert not reads.has_room(1 << 20)
+        consumer.turn(2)
+        assert reads.has_room(1 << 20)
+
+    scenario(test)
+
+
 def test_local_partitions_do_not_wait_for_the_bucket() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         consumer.fetch({0: 1, 1: 0})
