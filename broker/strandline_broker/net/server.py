@@ -297,10 +297,15 @@ class Server:
                 text = tls.handshake_failed(error)
                 self._fail_handshake(listener, stream, text, is_authentication=is_certificate_failure(error))
 
-        self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
-        unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up, stream.handshake_idle_s)
+        def start_deadlines() -> None:
+            if stream in self._handshakes:
+                self._handshakes[stream][1].cancel()
+            self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
+            unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up, stream.handshake_idle_s)
+
+        start_deadlines()
         try:
-            stream.handshake_in_turns(done, self.turns, internal=listener.internal)
+            stream.handshake_in_turns(done, start_deadlines, self.turns, internal=listener.internal)
         except OSError as error:
             done(error)
 

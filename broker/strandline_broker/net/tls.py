@@ -235,19 +235,32 @@ class TlsStream:
             self._on_handshake()
 
     def handshake_in_turns(
-        self, done: Callable[[OSError | None], None], turns: Turns, *, internal: bool
+        self,
+        done: Callable[[OSError | None], None],
+        restart_deadlines: Callable[[], None],
+        turns: Turns,
+        *,
+        internal: bool,
     ) -> None:
-        """Like `handshake`, for the server side. Each step takes a turn."""
-        self._handshake_done = done
-        self._raw.set_reader(lambda: self._on_handshake_readable(turns, internal=internal))
+        """Like `handshake`, for the server side. Each step takes a turn.
 
-    def _on_handshake_readable(self, turns: Turns, *, internal: bool) -> None:
+        `restart_deadlines` is called if the first step has waited for its turn. With a long queue, each handshake would
+        otherwise expire just after that costly step, and none would finish.
+        """
+        self._handshake_done = done
+        self._raw.set_reader(lambda: self._on_handshake_readable(restart_deadlines, turns, internal=internal))
+
+    def _on_handshake_readable(
+        self, restart_deadlines: Callable[[], None], turns: Turns, *, internal: bool
+    ) -> None:
         def take_turn() -> None:
             if not self._closed:
                 self._idle_since = self._loop.time()
+                if not self._started:
+                    restart_deadlines()
                 self._on_handshake()
                 if self._handshake_done is not None:
-                    self.handshake_in_turns(self._handshake_done, turns, internal=internal)
+                    self.handshake_in_turns(self._handshake_done, restart_deadlines, turns, internal=internal)
 
         if turns.is_contended:
             self._idle_since = None

@@ -15,6 +15,7 @@ import pytest
 from tests.harness.net.certificates import Authority
 from tests.harness.net.support import ReadOnlyFile, file_range, frame, run, serving, turns, until
 
+from strandline_broker.net.limits import MAX_PROTECTION_S
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.tls import TlsConfig, TlsScratch, TlsStream
 from strandline_broker.seams.local_network import LocalNetwork
@@ -370,6 +371,29 @@ def test_log_lines_of_tls_clients_on_plain_listeners(
     with caplog.at_level(logging.WARNING):
         run(scenario)
     assert "check security.protocol" in caplog.text
+
+
+def test_a_hello_that_waited_for_its_turn_has_time_to_finish(
+    authority: Authority, config: TlsConfig, monkeypatch
+) -> None:
+    async def scenario() -> None:
+        async with serving(tls=config, max_connections_before_login=1) as here:
+            queued = []
+            with monkeypatch.context() as busy:
+                busy.setattr(here.server.turns, "is_contended", True)
+                busy.setattr(here.server.turns, "wait", lambda _, work: queued.append(work))
+                connecting = asyncio.create_task(TlsClient.connect(here.port, authority))
+                await until(lambda: bool(queued))
+            await asyncio.sleep(0.02)
+            served_at = asyncio.get_running_loop().time()
+            queued.pop()()
+            slots = here.server._hub.unauthenticated[False]
+            assert not slots.make_room("127.0.0.1", served_at + MAX_PROTECTION_S - 0.01)
+            client = await connecting
+            assert await client.ask(b"e") == b"e"
+            await client.close()
+
+    run(scenario)
 
 
 def test_handshakes_wait_for_a_slot_and_for_their_turns(
