@@ -1,8 +1,8 @@
 """Every `strandline` command in the guides runs against `strandline dev`, or is listed with the reason why it cannot.
 
 Commands in `console` blocks run in the order of their page. Commands inside a sentence are not run, but their names and
-options must exist. test_tutorial.py runs the README and the tutorial. The tenants, tiering and security guides have their
-own tests.
+options must exist. test_tutorial.py runs the README and the tutorial. The compaction, tenants, tiering and security guides
+have their own tests.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ PAGES = (
 TUTORIALS = (
     "README.md",
     "docs/getting-started.md",
+    "docs/guides/compaction.md",
     "docs/guides/tenants.md",
     "docs/guides/tiering.md",
     *SECURITY_GUIDES,

@@ -1,0 +1,23 @@
+"""The compaction guide's table loses its old values and keeps its tombstone, in real time."""
+
+from __future__ import annotations
+
+import pytest
+from tests.harness import search
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.pages import commands, run
+from tests.harness.waiting import wait_for
+
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.skipif(not search.FULL, reason="not in the slice; it needs real time"),
+]
+
+
+def test_only_the_last_record_of_each_key_remains(tmp_path):
+    *writes, read = commands("docs/guides/compaction.md")
+    with DevCluster(tmp_path / ".strandline"):
+        for command in writes:
+            result = run(tmp_path, command.line)
+            assert command.matches(result.stderr + result.stdout), result
+        wait_for(lambda: read.matches(run(tmp_path, read.line).stdout), lambda: run(tmp_path, read.line), 2)
